@@ -131,7 +131,7 @@ var table = map[string]Rule{
 	"amnesiac": critical("This member has lost WAL that it had flushed. The other members may hold the only copy.", "After restoring a snapshot, follow docs/cluster/images.md.").aboutData().
 		orDiscard("Otherwise replace its disk."),
 	"voter-behind":     warning("This member does not vote for now.", "None while the cluster accepts writes. Otherwise, do what the text says."),
-	"wait-cancelled":   warning("Some commits returned before a standby had them. A failover at that time could have lost them.", "Find the session that cancels commits.").aboutData(),
+	"wait-cancelled":   warning("Some commits returned before a standby had them. A failover at that time could have lost them.", "Treat those commits as unknown. Drivers cancel a commit that outlasts their timeout.").aboutData(),
 	"duplicate-name":   critical("A stranger may be acknowledging commits, so a failover could lose them.", "Look for a copy of a host, or a stolen certificate.").aboutData(),
 	"data-went-back":   critical("Acknowledged commits are missing from the cluster.", "Get them from the archive or a newer image, as docs/cluster/images.md describes. Then run `holdfast acknowledge data-went-back`.").aboutData(),
 	"commits-in-doubt": warning("Commits are missing if a disk was restored from an image.", "If one was, follow docs/cluster/images.md. Then run `holdfast acknowledge commits-in-doubt`.").aboutData(),

@@ -58,6 +58,9 @@ func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
 		if symptom.Kind == "failover-not-ready" && cause.Node == s.Primary && slices.Contains(ofStandbysOnly, cause.Kind) {
 			return false
 		}
+		if r, _ := alarm.Lookup(cause.Kind); r.Unroutes && cause.Node == s.Primary && symptom.Kind == alarm.ProxyFailing {
+			return true
+		}
 		return rules.Explains(cause, symptom) && (!needsPrimary || !standbyFault || cause.Planned != "")
 	}
 }

@@ -113,3 +113,16 @@ func TestFailoverNamesTheKilledProcess(t *testing.T) {
 		}
 	}
 }
+
+func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
+	for _, kind := range []string{"read-only", "logins-fail"} {
+		s := oneNode()
+		s.Members[0].Alarms[kind] = "text"
+		var p api.Proxy
+		p.Name, p.Host, p.Connected, p.Problem = "p", "app", true, "no primary"
+		s.Proxies = []api.Proxy{p}
+		if got := Incidents(s); len(got) != 1 || got[0].Kind != kind || len(got[0].Symptoms) != 1 {
+			t.Errorf("%s is told as %+v", kind, got)
+		}
+	}
+}
