@@ -38,8 +38,10 @@ func (in *inbox) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	in.log("message from %s: %s", m.Sender, m.Title)
+	open := in.open()
 	m.Events = slices.DeleteFunc(m.Events, func(e notify.PayloadEvent) bool {
-		return e.Kind == overloaded && (e.State == notify.Resolved || machineIsOverloaded())
+		_, counted := open[e.Key]
+		return e.Kind == overloaded && !counted && (e.State == notify.Resolved || machineIsOverloaded())
 	})
 	if len(m.Events) == 0 {
 		return
