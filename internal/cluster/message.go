@@ -21,6 +21,9 @@ type Heartbeat struct {
 	VoterIndex uint64     `json:"VoterIndex"` // last entry in the voter's log
 	Seen       []Sighting `json:"Seen"`
 
+	// RaftVoters are the voters that Raft counts, which follow the cluster state's with a delay. Only the leader sends them.
+	RaftVoters []uint64 `json:"RaftVoters,omitempty"`
+
 	Problem      string      `json:"Problem,omitempty"` // see Postgres
 	NotStreaming bool        `json:"NotStreaming,omitempty"`
 	Restart      RestartTurn `json:"Restart,omitempty"`

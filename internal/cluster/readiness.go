@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -79,6 +80,7 @@ func (m *machine) latest(id NodeID) (Heartbeat, bool) {
 func (m *machine) raftObstacle() string {
 	voters, left := max(0, len(m.cluster.Membership.Hosts)-len(m.cluster.Nodes)), 0 // Raft may still count those that are leaving
 	var causes []string
+	inRaft := m.raftVoters()
 	for _, n := range m.cluster.Nodes {
 		if n.Voter == 0 {
 			continue
@@ -88,7 +90,7 @@ func (m *machine) raftObstacle() string {
 		case n.ID == m.cluster.Primary.Node:
 		case !ok:
 			causes = append(causes, "the agent on "+string(n.ID)+" is unreachable")
-		case hb.Voter != n.Voter || hb.VoterIndex == 0: // Raft sends its log once it has added the voter
+		case hb.Voter != n.Voter || hb.VoterIndex == 0, inRaft != nil && !slices.Contains(inRaft, n.Voter):
 			causes = append(causes, string(n.ID)+" is not voting")
 		case hb.DiskHangs: // a vote must be flushed
 			causes = append(causes, "the disk of "+string(n.ID)+" hangs")
@@ -100,6 +102,16 @@ func (m *machine) raftObstacle() string {
 		return ""
 	}
 	return "no Raft majority without the primary: " + cmp.Or(strings.Join(causes, ", "), "add a member or a witness")
+}
+
+// raftVoters returns the voters as the Raft leader last reported them, or nil.
+func (m *machine) raftVoters() []uint64 {
+	for _, n := range m.cluster.Nodes {
+		if hb, ok := m.latest(n.ID); ok && hb.RaftVoters != nil {
+			return hb.RaftVoters
+		}
+	}
+	return nil
 }
 
 // standbyObstacle requires a promotion quorum with a candidate. One standby with a problem is an

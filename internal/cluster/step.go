@@ -16,7 +16,7 @@ func Step(s State, ev Event) (State, []Effect) {
 	case ProposeDone:
 		m.proposeDone(e)
 	case Leadership:
-		m.leader, m.ready = e.Leads, false
+		m.leader, m.ready, m.voter.inRaft = e.Leads, false, nil
 		old := m.elect.reports
 		m.elect = election{}
 		if m.is(StaleReport) {
@@ -315,7 +315,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: own.Timeline, End: own.LSN,
 		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: m.cannotStart(), Pages: m.ownPages(),
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
-		Voter: m.voter.id, VoterIndex: m.voter.index, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
+		Voter: m.voter.id, VoterIndex: m.voter.index, RaftVoters: m.voter.inRaft, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
 		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
 		Unpolled: !m.pgKnown && !m.cfg.Witness && m.probeOK, Overloaded: m.overloaded(), DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain()}

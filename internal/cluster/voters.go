@@ -18,6 +18,7 @@ type voting struct {
 	patient bool     // see adaptRaftTimeouts
 	heard   []NodeID // peers that said what they remember
 	replAt  time.Duration
+	inRaft  []uint64 // see Heartbeat.RaftVoters
 
 	learners []NodeID // by the local log and the peers' answers
 }
@@ -183,10 +184,11 @@ func (m *machine) joinVoter(from NodeID, j JoinVoter) {
 
 // voters compares the committed set of voters to the cluster state's, one change at a time.
 func (m *machine) voters(ids []uint64) {
-	if !m.leader || !m.ready {
+	if !m.leader {
 		return
 	}
-	if m.now < m.voter.replAt {
+	m.voter.inRaft = ids
+	if !m.ready || m.now < m.voter.replAt {
 		return
 	}
 	for _, id := range ids {
