@@ -10,8 +10,10 @@ import (
 
 // FailoverObstacle says why writes would not resume automatically if the primary's host failed
 // now, or why a member could not restart, or returns "". It judges from the latest heartbeats, and no election depends on it.
-func (s State) FailoverObstacle() string {
+// The silent nodes have just failed to answer a call.
+func (s State) FailoverObstacle(silent ...NodeID) string {
 	m := &machine{State: s}
+	m.discount(silent)
 	primary, _ := m.cluster.Node(m.cluster.Primary.Node)
 	switch {
 	case !m.known:
@@ -32,6 +34,17 @@ func (s State) FailoverObstacle() string {
 		return "the new primary is not accepting writes yet"
 	}
 	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.linkObstacle(), m.commitObstacle(), m.restartObstacle())
+}
+
+// discount forgets the heartbeats of the silent nodes, unless a blocked link explains their silence.
+func (m *machine) discount(silent []NodeID) {
+	for _, id := range silent {
+		i := slices.IndexFunc(m.peers, func(p peer) bool { return p.id == id })
+		if b := m.blocked(m.cfg.Self, id); i >= 0 && !b.Agent && !b.NoCall {
+			m.peers = slices.Clone(m.peers)
+			m.peers[i].heard = false
+		}
+	}
 }
 
 // restartObstacle requires that every reachable member could start Postgres again: after a power

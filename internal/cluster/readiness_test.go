@@ -27,3 +27,20 @@ func TestReplacedVoterCountsOnceRaftHasIt(t *testing.T) {
 		}
 	}
 }
+
+func TestSilentMemberDoesNotCount(t *testing.T) {
+	m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c"}})}
+	m.known, m.cluster = true, ClusterState{Primary: Member{"a", 1}, S: []Member{{"b", 2}, {"c", 3}}, K: 1, Nodes: []Node{{ID: "a", Voter: 1}, {ID: "b", Voter: 2}, {ID: "c", Voter: 3}}}
+	for i, s := range m.cluster.S {
+		p := m.peer(s.Node)
+		p.heard, p.hb = true, Heartbeat{Member: s, Voter: uint64(i + 2), VoterIndex: 7, Healthy: true, Disk: true, Qualified: true}
+	}
+	if m.FailoverObstacle("c") == "" {
+		t.Error("a failover is ready without c")
+	}
+	for _, silent := range [][]NodeID{nil, {"a"}} {
+		if obstacle := m.FailoverObstacle(silent...); obstacle != "" {
+			t.Errorf("with %v silent: %s", silent, obstacle)
+		}
+	}
+}

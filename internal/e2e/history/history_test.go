@@ -43,7 +43,6 @@ type history struct {
 	newPGBin           string        // for a major upgrade
 	installation       atomic.Pointer[installation]
 	serial             atomic.Int64
-	lastPowerCut       atomic.Pointer[time.Time]
 
 	writing     context.Context
 	stopWriting context.CancelFunc

@@ -126,7 +126,6 @@ func (m *member) powerOff() {
 	if m.agent = nil; m.powered() {
 		_, _, err := m.Host.(place.PowerCycler).Off(m.h.ctx)
 		must(err)
-		m.h.lastPowerCut.Store(new(time.Now()))
 		m.h.logf("%s has lost power", m.Name())
 	}
 }

@@ -20,9 +20,6 @@ func (v verdict) of(s api.Status) api.Verdict {
 	return s.Writes()
 }
 
-// detectWithin is twice the time for which a heartbeat counts. Until then, no member can know that a host is off.
-const detectWithin = time.Second
-
 // testWhenGreen is oracle 2. It tests a verdict as soon as it is green, while the cluster may still be recovering.
 func (h *history) testWhenGreen(v verdict) {
 	h.awaitWithHelp("a green verdict on "+string(v), func() error {
@@ -39,9 +36,6 @@ func (h *history) testIfGreen(v verdict) bool {
 	deadline := h.calendar.noticeDeadline()
 	if v == writesVerdict {
 		deadline = time.Now().Add(noticeWithin)
-	}
-	if cut := h.lastPowerCut.Load(); cut != nil && v == failoverVerdict {
-		h.sleep(time.Until(cut.Add(detectWithin)))
 	}
 	for ; ; h.sleep(pollInterval) {
 		asked := time.Now()

@@ -23,9 +23,10 @@ const notReadyPrefix = "automatic failover is not ready: "
 // readiness holds the core's latest verdict on whether a failover would work.
 type readiness struct {
 	obstacle atomic.Pointer[string]
-	unready  string      // this member's cluster.Heartbeat.Unready; used only by the event loop
-	blocked  atomic.Bool // commits have been blocked for blockedAfter
-	since    time.Time   // of the current obstacle; used only by the event loop
+	basis    atomic.Pointer[cluster.State] // of the obstacle
+	unready  string                        // this member's cluster.Heartbeat.Unready; used only by the event loop
+	blocked  atomic.Bool                   // commits have been blocked for blockedAfter
+	since    time.Time                     // of the current obstacle; used only by the event loop
 }
 
 // UpdateReadiness runs at every tick of the event loop.
@@ -53,6 +54,7 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 			verdict = string(m.Node) + ": " + text
 		}
 	}
+	r.basis.Store(&s)
 	r.obstacle.Store(&verdict)
 	r.blocked.Store(s.StalledFor() >= blockedAfter)
 	text := ""
@@ -68,11 +70,16 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 	board.Set(AlarmLinkBlocked, s.LinkFaults())
 }
 
-func (r *readiness) verdict() (ready bool, reason string) {
-	if p := r.obstacle.Load(); p != nil {
-		return *p == "", *p
+// verdict does not count on the silent members. A heartbeat stays valid for seconds after its host has failed.
+func (r *readiness) verdict(silent ...cluster.NodeID) (ready bool, reason string) {
+	p := r.obstacle.Load()
+	if p == nil {
+		return false, "the agent is starting"
 	}
-	return false, "the agent is starting"
+	if reason = *p; reason == "" && len(silent) > 0 {
+		reason = r.basis.Load().FailoverObstacle(silent...)
+	}
+	return reason == "", reason
 }
 
 // hasStandbys reports whether the cluster is meant to fail over at all.
