@@ -10,7 +10,7 @@ import (
 
 // FailoverObstacle says why writes would not resume automatically if the primary's host failed
 // now, or why a member could not restart, or returns "". It judges from the latest heartbeats, and no election depends on it.
-// The silent nodes have just failed to answer a call.
+// The silent nodes have just failed to confirm their last heartbeats.
 func (s State) FailoverObstacle(silent ...NodeID) string {
 	m := &machine{State: s}
 	m.discount(silent)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // AlarmFailoverNotReady is raised on the primary and the Raft leader while a failover would fail.
@@ -70,7 +71,23 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 	board.Set(AlarmLinkBlocked, s.LinkFaults())
 }
 
-// verdict does not count on the silent members. A heartbeat stays valid for seconds after its host has failed.
+// contradicted returns the members whose answers do not confirm their last heartbeats. A heartbeat
+// stays valid for seconds after its host has failed, or has lost its disk.
+func (r *readiness) contradicted(roster cluster.Membership, answers []*api.Local) (nodes []cluster.NodeID) {
+	basis := r.basis.Load()
+	if basis == nil {
+		return nil
+	}
+	heard := basis.Heartbeats()
+	for i, l := range answers {
+		if id := roster.Hosts[i].Name; l == nil || !l.Known || l.Postgres.Incarnation != heard[id].Member.Incarnation {
+			nodes = append(nodes, id)
+		}
+	}
+	return nodes
+}
+
+// verdict does not count on the silent members.
 func (r *readiness) verdict(silent ...cluster.NodeID) (ready bool, reason string) {
 	p := r.obstacle.Load()
 	if p == nil {
