@@ -3,6 +3,7 @@ package pagecheck
 import (
 	"context"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,9 +19,15 @@ var damageMessages = []string{
 	`could not open file "base/`, `could not open file "global/`, `could not open file "pg_tblspc/`, "unexpected zero page", "contains corrupted page",
 	"missing chunk number", "unexpected chunk", "compressed pglz data is corrupt", "compressed lz4 data is corrupt", "is not a btree",
 	"unexpected data beyond EOF", "could not access status of transaction", "relation mapping file",
+	"is not a hash index", "corrupted BRIN index", "corrupted page pointers", "corrupted line pointer", "corrupted item lengths",
+	"from before relfrozenxid", "from before relminmxid",
 }
 
 var (
+	// loggedProblem matches the lines that may hold such a message. When one read meets several bad pages,
+	// the error of PostgreSQL 18 names the blocks of the read. Only lines of the level LOG name the pages.
+	loggedProblem = regexp.MustCompile(`(?:WARNING|ERROR|FATAL|PANIC):  |LOG:  (?:XX001: )?(?:invalid page|ignoring checksum failure) in block`)
+
 	loggedFile  = regexp.MustCompile(`(?:global|base/\d+|pg_tblspc/\d+/PG_\d+_\d+/\d+)/\d+(?:_[a-z]+)?(?:\.\d+)?`)
 	loggedBlock = regexp.MustCompile(`\bblocks? (\d+)`)
 )
@@ -28,15 +35,13 @@ var (
 // parseHint reports whether a line of the server log suggests damage. The fork is empty unless
 // the line names a file.
 func parseHint(line string) (at Cursor, suspect bool) {
-	if !strings.Contains(line, "ERROR:  ") && !strings.Contains(line, "WARNING:  ") && !strings.Contains(line, "FATAL:  ") {
+	mentionsDamage := slices.ContainsFunc(damageMessages, func(message string) bool { return strings.Contains(line, message) })
+	if !mentionsDamage || !loggedProblem.MatchString(line) {
 		return at, false
 	}
-	for _, message := range damageMessages {
-		suspect = suspect || strings.Contains(line, message)
-	}
 	f, first, ok := parseFile(loggedFile.FindString(line))
-	if !suspect || !ok {
-		return at, suspect
+	if !ok {
+		return at, true
 	}
 	if m := loggedBlock.FindStringSubmatch(line); m != nil {
 		block, _ := strconv.ParseUint(m[1], 10, 32)

@@ -200,6 +200,9 @@ var logLines = map[string]Cursor{
 	`WARNING:  ignoring checksum failure in block 300 of relation "base/5/16384"`:              {"base/5/16384", 256},
 	`WARNING:  ignoring 2 checksum failures among blocks 1..4 of relation "base/5/9"`:          {"base/5/9", 0},
 	`ERROR:  index "i" contains unexpected zero page at block 1`:                               {},
+	`WARNING:  page verification failed, calculated checksum 1 but expected 2`:                 {},
+	`PANIC:  corrupted page pointers: lower = 0, upper = 0, special = 0`:                       {},
+	`ERROR:  found xmin 700 from before relfrozenxid 800`:                                      {},
 }
 
 func TestParseHint(t *testing.T) {
