@@ -21,6 +21,9 @@ const (
 	confirmPause = time.Second
 	// endSlack covers the WAL written since State.End was observed.
 	endSlack = 256 << 20
+	// A check that gives way pauses for this multiple of the time that a chunk took.
+	busyPauseFactor = 15
+	maxBusyPause    = 5 * time.Second
 )
 
 var errNotRunning = errors.New("its Postgres is not running")
@@ -45,9 +48,13 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 			if err := s.followHintsAndRecheck(ctx); err != nil {
 				return err
 			}
+			began := time.Now()
 			e, err := s.checkChunk(ctx, run.At, run)
 			if err != nil {
 				return err
+			}
+			if e.anyMemberBusy() && s.mayGiveWay(run) {
+				s.pause(ctx, min(busyPauseFactor*time.Since(began), maxBusyPause))
 			}
 			replaced := false
 			s.update(func(*savedState) {
@@ -66,6 +73,18 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 		}
 	}
 	return s.finish(ctx, run)
+}
+
+// mayGiveWay reports whether nobody waits for run, and it has the time to pause. It stops pausing
+// halfway to the alarm page-check-overdue.
+func (s *Service) mayGiveWay(run *progress) bool {
+	peers := s.State().Peers
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := &s.saved
+	requested := !run.Routine || s.restart != nil || v.CheckRequested
+	damageLikely := s.suspected || v.Case != 0 || len(uncheckedPeerDamage(peers, v.Covers)) > 0
+	return !requested && !damageLikely && time.Since(run.Began) < (s.config.Every+overdueGrace)/2
 }
 
 // listForks returns the forks on disk and those that the catalogs name.

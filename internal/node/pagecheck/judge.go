@@ -37,6 +37,8 @@ type sample struct {
 	chunk
 	// Redo was the redo point before the read, so the pages have every change up to it.
 	Redo cluster.LSN `json:"redo"`
+	// Busy means that the member's Postgres was at work.
+	Busy bool `json:"busy,omitempty"`
 }
 
 // evidence is all that is known about one chunk.
@@ -49,6 +51,10 @@ type evidence struct {
 	replicated bool
 	// allVisible is set on a primary; see dataDir.visible. The map is current only after a checkpoint.
 	allVisible [chunkBlocks]bool
+}
+
+func (e evidence) anyMemberBusy() bool {
+	return e.local.Busy || slices.ContainsFunc(e.peers, func(x sample) bool { return x.Busy })
 }
 
 // votes is how the peers' copies of one page compare with the local copy.

@@ -63,11 +63,11 @@ func TestSummarize(t *testing.T) {
 
 func TestJudge(t *testing.T) {
 	const redo = 1000
-	of := func(p page) sample { return sample{chunk{Pages: []page{p}}, redo} }
+	of := func(p page) sample { return sample{chunk: chunk{Pages: []page{p}}, Redo: redo} }
 	version := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 0, true}) }
 	good, other, zero := version(500, 1), version(600, 2), of(page{State: zeroed})
 	kin := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 7, true}) }
-	lagging := sample{good.chunk, 550}
+	lagging := sample{chunk: good.chunk, Redo: 550}
 	for _, c := range []struct {
 		name  string
 		local sample
@@ -84,7 +84,7 @@ func TestJudge(t *testing.T) {
 		{"a peer is outvoted", good, []sample{other, good}, ""},
 		{"zeroed", zero, []sample{zero, good}, Zeroed},
 		{"truncated", sample{Redo: redo}, []sample{good}, Truncated},
-		{"no file", sample{chunk{NoFile: true}, redo}, nil, Missing},
+		{"no file", sample{chunk: chunk{NoFile: true}, Redo: redo}, nil, Missing},
 		{"foreign", other, []sample{good, good}, Outvoted},
 		{"one against one", other, []sample{good}, Disputed},
 		{"a lost write", kin(500, 1), []sample{kin(600, 2)}, Outdated},
@@ -104,7 +104,7 @@ func TestJudge(t *testing.T) {
 }
 
 func TestDamageRemains(t *testing.T) {
-	zero, good := sample{chunk{Pages: []page{{State: zeroed}}}, 9}, sample{chunk{Pages: []page{{valid, 5, 1, 0, true}}}, 9}
+	zero, good := sample{chunk: chunk{Pages: []page{{State: zeroed}}}, Redo: 9}, sample{chunk: chunk{Pages: []page{{valid, 5, 1, 0, true}}}, Redo: 9}
 	gone := sample{Redo: 9}
 	for _, c := range []struct {
 		name    string

@@ -136,7 +136,7 @@ func (s *Service) sample(ctx context.Context, at Cursor, rate int64, withData bo
 		return x, err
 	}
 	if s.Yield != nil {
-		s.Yield(ctx)
+		x.Busy = s.Yield(ctx)
 	}
 	if !wait.Sleep(ctx, s.limit.take(int64(max(len(x.Pages), 2))*pageSize, max(rate, s.policy().Rate))) {
 		return x, context.Cause(ctx)

@@ -51,8 +51,9 @@ type Options struct {
 	DataDir, StateDir string
 	// AsPostgres runs a function with the file permissions of the Postgres user.
 	AsPostgres func(func() error) error
-	// Yield pauses a check that has had its share of the CPU. It may be nil.
-	Yield   func(context.Context)
+	// Yield pauses a check that has had its share of the CPU, and reports whether Postgres is at work.
+	// It may be nil.
+	Yield   func(context.Context) (busy bool)
 	Connect func(context.Context) (*pgx.Conn, error)
 	State   func() State
 	Send    func(context.Context, cluster.NodeID, Request) (Response, error)
@@ -246,13 +247,18 @@ func (s *Service) Run(ctx context.Context) {
 			}
 		})
 		s.publish()
-		select {
-		case <-ctx.Done():
-		case <-s.wake:
-		case <-time.After(pause):
-		}
+		s.pause(ctx, pause)
 	}
 	s.save()
+}
+
+// pause waits for d, or until Wake.
+func (s *Service) pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-s.wake:
+	case <-time.After(d):
+	}
 }
 
 // runDueWork does what is due, and returns the time until more may be.
@@ -315,7 +321,7 @@ func (s *Service) nextCheck(st State) (run *progress, pause time.Duration) {
 	consider(v.Last.Ended.After(now), now)            // the clock was set back
 	consider(s.suspected, s.suspectedAt.Add(suspicionPause))
 	consider(len(uncheckedPeerDamage(st.Peers, v.Covers)) > 0, s.peerDamageCheckAt)
-	routine := next.After(now)
+	routine := next.After(now) && !s.suspected
 	consider(s.config.Every > 0 && v.Last.Ended.IsZero(), v.Since.Add(min(s.config.Every, firstCheckAfter)))
 	consider(s.config.Every > 0 && !v.Last.Ended.IsZero(), v.Last.Ended.Add(s.config.Every))
 	if next.After(now) {

@@ -73,5 +73,11 @@ func (lw *Watch) competitors() (runnable, cpus int) {
 	return l.Runnable, max(l.CPUs, 1)
 }
 
-// Yield keeps the page check from using the agent's precedence over Postgres.
-func (lw *Watch) Yield(ctx context.Context) { lw.pacer.Yield(ctx) }
+// Yield keeps the page check from using the agent's precedence over Postgres. It reports whether
+// a process of Postgres wanted a CPU or the disk in the last sample, which the pacer keeps recent.
+func (lw *Watch) Yield(ctx context.Context) (busy bool) {
+	lw.pacer.Yield(ctx)
+	lw.mu.Lock()
+	defer lw.mu.Unlock()
+	return lw.last.Runnable+lw.last.Blocked > 0
+}
