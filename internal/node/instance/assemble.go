@@ -99,6 +99,7 @@ type Parts struct {
 	Slots      *replslot.Manager
 	CatchUp    *catchup.Manager
 	Follower   *standby.Follower
+	Promoter   *standby.Promoter
 	Rebuilder  *rebuild.Rebuilder
 	Monitor    *monitor.Monitor
 	Prober     *probe.Prober
@@ -107,5 +108,5 @@ type Parts struct {
 // PartsForTest lets package instancetest give a part's tests a real cluster around it.
 func (i *Instance) PartsForTest() Parts {
 	return Parts{i.env, i.config, i.certs, i.postmaster, i.serverLog, i.access, i.sessions, i.observed, i.peers, i.upstream, i.data,
-		i.staging, i.walFiles, i.walCache, i.slots, i.catchUp, i.follower, i.rebuilder, i.monitor, i.prober}
+		i.staging, i.walFiles, i.walCache, i.slots, i.catchUp, i.follower, i.promoter, i.rebuilder, i.monitor, i.prober}
 }

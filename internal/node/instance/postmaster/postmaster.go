@@ -345,43 +345,45 @@ func (pm *Postmaster) Reload() {
 	}
 }
 
-// WakeReplay makes the startup process reload and look for more WAL. Signalling the postmaster
+// ReloadReplay makes the startup process reload and look for more WAL. Signalling the postmaster
 // would make every process reload.
-func (pm *Postmaster) WakeReplay() {
-	s := pm.Current()
-	if s == nil {
-		return
+func (pm *Postmaster) ReloadReplay() {
+	if p, ok := pm.startup(); ok {
+		_ = proc.Signal(p, syscall.SIGHUP)
 	}
-	for _, p := range proc.Children(pm.DataDir, s.PID) {
-		if p.IsStartup() {
-			_ = proc.Signal(p, syscall.SIGHUP)
+}
+
+// WakeReplay is ReloadReplay for a startup process that sleeps. One that replays would only lose
+// the time for a reload.
+func (pm *Postmaster) WakeReplay() {
+	if p, ok := pm.startup(); ok && proc.ActivityOf(p.PID).Asleep {
+		_ = proc.Signal(p, syscall.SIGHUP)
+	}
+}
+
+func (pm *Postmaster) startup() (proc.Process, bool) {
+	if s := pm.Current(); s != nil {
+		for _, p := range proc.Children(pm.DataDir, s.PID) {
+			if p.IsStartup() {
+				return p, true
+			}
 		}
 	}
+	return proc.Process{}, false
 }
 
 // AwaitedSegment returns the WAL segment that replay waits for, or "".
 func (pm *Postmaster) AwaitedSegment() string {
-	if s := pm.Current(); s != nil {
-		for _, p := range proc.Children(pm.DataDir, s.PID) {
-			if _, name, ok := strings.Cut(p.Title, "startup waiting for "); ok {
-				return strings.TrimSpace(name)
-			}
-		}
-	}
-	return ""
+	p, _ := pm.startup()
+	_, name, _ := strings.Cut(p.Title, "startup waiting for ")
+	return strings.TrimSpace(name)
 }
 
 // ReplayedSegment returns the WAL segment that replay reads or waits for, or "". It works while the
 // server refuses connections.
 func (pm *Postmaster) ReplayedSegment() string {
-	if s := pm.Current(); s != nil {
-		for _, p := range proc.Children(pm.DataDir, s.PID) {
-			if p.IsStartup() {
-				return segmentName.FindString(p.Title)
-			}
-		}
-	}
-	return ""
+	p, _ := pm.startup()
+	return segmentName.FindString(p.Title)
 }
 
 var segmentName = regexp.MustCompile(`[0-9A-F]{24}`)

@@ -13,6 +13,7 @@ import (
 type Activity struct {
 	Runnable bool // it runs or waits for a CPU
 	Blocked  bool // it waits for a disk or for memory
+	Asleep   bool // it waits for a timer, a signal or a socket
 	// Faults counts page faults. Every fork causes some in the parent, which its CPU time is too coarse to show.
 	Faults uint64
 }
@@ -31,7 +32,7 @@ func parseActivity(stat string) Activity {
 	}
 	minor, _ := strconv.ParseUint(fields[minorFaults], 10, 64)
 	major, _ := strconv.ParseUint(fields[majorFaults], 10, 64)
-	return Activity{Runnable: fields[state] == "R", Blocked: fields[state] == "D", Faults: minor + major}
+	return Activity{Runnable: fields[state] == "R", Blocked: fields[state] == "D", Asleep: fields[state] == "S", Faults: minor + major}
 }
 
 // Waiting returns the runnable processes of a server, and counts those that are blocked.

@@ -46,7 +46,7 @@ func (fo *Follower) StopReceivers(ctx context.Context) cluster.Done {
 	}
 	pm := fo.postmaster.Current()
 	if pm != nil {
-		fo.postmaster.WakeReplay() // only the startup process requests new receivers
+		fo.postmaster.ReloadReplay() // only the startup process requests new receivers
 		fo.Background.Add(1)
 		go func() { // not waited for: the server may not answer
 			defer fo.Background.Done()

@@ -153,12 +153,12 @@ func (pr *Promoter) replayTo(ctx context.Context, w *session.Lease, fork cluster
 		return rep, err
 	}
 	last, since := s.Replayed, time.Now()
-	for s.Replayed < fork {
+	for began := since; s.Replayed < fork; {
 		pr.postmaster.WakeReplay()
 		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_wal_replay_paused()"); err != nil {
 			return rep, fmt.Errorf("resume replay: %w", err)
 		}
-		if !wait.Sleep(ctx, 2*time.Millisecond) {
+		if !wait.Sleep(ctx, min(max(time.Since(began)/32, 2*time.Millisecond), 50*time.Millisecond)) { // leave the CPU to a long replay
 			return rep, context.Cause(ctx)
 		}
 		if s, err = localwal.QueryStandby(ctx, c); err != nil {
