@@ -54,10 +54,23 @@ func LowerBusySessions(ctx context.Context, dataDir string) {
 			}
 			postmaster = all[i]
 		}
-		if load, runnable := loadOf(dir, postmaster.PID); load.Runnable >= lowerAbove*load.CPUs {
+		load, runnable := loadOf(dir, postmaster.PID)
+		if limit := lowerAbove * load.CPUs; load.Runnable >= limit && staysAbove(ctx, limit, proc.Runnable) {
 			lowerSessions(ctx, runnable)
 		}
 	}
+}
+
+// staysAbove tells an overload from a burst, such as the commits that one reply of a standby releases.
+// A session stays lowered, and lowered sessions queue for a CPU, so one mistake would soon lower them all.
+func staysAbove(ctx context.Context, limit int, runnable func() int) bool {
+	const samples, apart = 5, 10 * time.Millisecond
+	for range samples {
+		if !wait.Sleep(ctx, apart) || runnable() < limit {
+			return false
+		}
+	}
+	return true
 }
 
 func lowerSessions(ctx context.Context, pids []int) {

@@ -35,3 +35,19 @@ func TestNoPrimaryIsNotBusy(t *testing.T) {
 		t.Error("a directory without a server counts as a busy primary")
 	}
 }
+
+func TestBurstIsNoOverload(t *testing.T) {
+	for _, c := range []struct {
+		runnable []int
+		want     bool
+	}{
+		{[]int{20, 18, 3, 20, 20}, false},
+		{[]int{20, 18, 16, 40, 20}, true},
+	} {
+		left := c.runnable
+		next := func() (n int) { n, left = left[0], left[1:]; return n }
+		if got := staysAbove(t.Context(), 16, next); got != c.want {
+			t.Errorf("%v: got %t, want %t", c.runnable, got, c.want)
+		}
+	}
+}
