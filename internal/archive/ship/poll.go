@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 const (
@@ -17,14 +18,13 @@ const (
 // poll decides every interval how much WAL is due. It never waits for the bucket.
 func (s *Shipper) poll(ctx context.Context, dir walDir) {
 	p := poller{Shipper: s, activity: activity{dir: dir}}
-	tick := time.NewTicker(min(s.cfg.Interval, LagResolution))
-	defer tick.Stop()
 	for {
+		tick := time.After(pulse.Next(time.Now(), min(s.cfg.Interval, LagResolution)))
 		p.tick(ctx)
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		case durable := <-s.flush:
 			p.observe(durable)
 			p.schedule()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -82,7 +83,7 @@ func (r *Runner) Run(ctx context.Context) {
 		_ = os.RemoveAll(path)
 	}
 	for alive := true; alive; {
-		alive = wait.Sleep(ctx, watchInterval)
+		alive = pulse.Sleep(ctx, watchInterval)
 		v := r.host.View()
 		r.control.Lock()
 		r.ctx = ctx

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 const (
@@ -257,7 +258,7 @@ func (h *Hub) poll(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-h.wakeLogins:
-		case <-time.After(loginsInterval):
+		case <-time.After(pulse.Next(time.Now(), loginsInterval)):
 		}
 		h.checkFull(ctx)
 		var next *api.ProxyLogins

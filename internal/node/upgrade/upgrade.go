@@ -26,6 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -90,7 +91,7 @@ func (u *Upgrader) Flushing() bool { return u.flushes.Load() > 0 }
 // Run advances an upgrade while there is one, and otherwise removes what the last one has left. It
 // returns when ctx ends.
 func (u *Upgrader) Run(ctx context.Context) {
-	for pause := stepInterval; wait.Sleep(ctx, pause); {
+	for pause := stepInterval; pulse.Sleep(ctx, pause); {
 		v := u.obs.Latest()
 		u.mu.Lock()
 		tracking := !u.tracker.Idle()

@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -82,7 +83,7 @@ const settingsInterval = 10 * time.Second
 
 // WatchSettings notices changes made outside holdfast, such as a package upgrade.
 func (sr *Manager) WatchSettings(ctx context.Context) {
-	for wait.Sleep(ctx, settingsInterval) {
+	for pulse.Sleep(ctx, settingsInterval) {
 		if _, unsaved := sr.config.Shared.Get(); unsaved {
 			sr.work.Add(worker.Task{Files: sr.saveClusterSettings})
 		}
