@@ -205,7 +205,8 @@ type server struct {
 	mu   sync.Mutex
 	conn *pgconn.PgConn
 
-	quorum       atomic.Uint64 // if not 0, the quorum holds no WAL beyond it
+	quorum       atomic.Uint64          // if not 0, the quorum holds no WAL beyond it
+	beforePoll   atomic.Pointer[func()] // runs once
 	shipper      *ship.Shipper
 	stopShipping func()
 }
@@ -303,6 +304,9 @@ func (p *server) lsn() xlog.LSN {
 }
 
 func (p *server) DurableLSN(context.Context) (xlog.LSN, error) {
+	if hook := p.beforePoll.Swap(nil); hook != nil {
+		(*hook)()
+	}
 	text, err := p.query("SELECT pg_current_wal_flush_lsn()")
 	l, _ := wal.ParseLSN(text)
 	return cmp.Or(xlog.LSN(p.quorum.Load()), l), err

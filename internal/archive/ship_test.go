@@ -83,6 +83,26 @@ func segmentSwitchesOnTimer(t *testing.T, p *server) {
 	p.startShipping(ship.Config{})
 }
 
+// A host that was frozen first sees the last writes when it thaws.
+func TestLagIncludesAPause(t *testing.T) {
+	t.Parallel()
+	p := newSite(t).initdb().startShipping(ship.Config{})
+	p.write("a")
+	p.shipped()
+	p.fail(buckettest.OpPut, "")
+	frozen, thaw := make(chan struct{}), make(chan struct{})
+	p.beforePoll.Store(new(func() { close(frozen); <-thaw }))
+	<-frozen
+	p.write("paused")
+	written := time.Now()
+	time.Sleep(3 * ship.LagResolution)
+	close(thaw)
+	eventually(t, "the write waits for its upload", func() bool { return p.shipper.Status().Err != nil })
+	if age, lag := time.Since(written), p.shipper.Status().Lag; lag < age-ship.LagResolution {
+		t.Errorf("the lag is %s, but a write has waited for %s", lag, age)
+	}
+}
+
 func outageIsCaughtUp(t *testing.T, p *server) {
 	// Later segments of the batch get through.
 	stuck := wal.SegmentAt(1, p.lsn()+1<<20, 1<<20)

@@ -49,6 +49,8 @@ func (p *poller) tick(ctx context.Context) {
 	p.update(func(st *Status) {
 		if st.SourceErr != nil {
 			written = p.answered
+		} else if due := p.answered.Add(LagResolution); due.Before(written) { // this poll is late
+			written = due
 		}
 		written = cmp.Or(p.waiting, written)
 		if st.SourceErr = err; err != nil {
