@@ -68,6 +68,10 @@ func parseStat(pid int, stat string) (p Process, name string, ok bool) {
 func InDataDir(dir string) []Process {
 	var out []Process
 	for _, pid := range PIDs() {
+		// Most processes work elsewhere, and this link costs far less to read than their status.
+		if cwd, err := os.Readlink("/proc/" + strconv.Itoa(pid) + "/cwd"); err == nil && cwd != dir {
+			continue
+		}
 		if p, name, ok := ReadStat(pid); ok && isPostgres(name) && p.worksIn(dir) {
 			p.Title = Title(pid)
 			out = append(out, p)
