@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
@@ -197,7 +198,10 @@ func (p Probe) postgres(ctx context.Context, dir string, first ...string) *exec.
 	for name, value := range options {
 		args = append(args, "-c", name+"="+value)
 	}
-	return p.Command(ctx, "postgres", args...)
+	cmd := p.Command(ctx, "postgres", args...)
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGTERM // SIGKILL would leak shared memory
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	return cmd
 }
 
 // sharedMemory returns the bytes of shared memory that the configuration needs, or 0 if Postgres

@@ -1,10 +1,17 @@
 package startcheck_test
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
@@ -82,4 +89,44 @@ func textOf(err error) string {
 		return ""
 	}
 	return err.Error()
+}
+
+// An agent that stops or yields cancels its probe, which must still remove its System V segment.
+func TestCancelledProbeLeavesNoSharedMemory(t *testing.T) {
+	t.Parallel()
+	p := instancetest.NewPeers(t, "a")
+	p.Begin("a")
+	i := p.All["a"]
+	probe := startcheck.NewProbe(i.Env, pgconf.NextStart(i.Env, i.Cfg.Own), i.Postmaster.RunningPID())
+	var id int
+	p.Until(func() error {
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { _ = probe.Run(ctx); cancel() })
+		defer running.Wait()
+		defer cancel()
+		for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+			files, _ := filepath.Glob(filepath.Join(i.Cfg.RunDir, "start-probe-*", "postmaster.pid"))
+			for _, file := range files {
+				if id = segmentIn(file); id > 0 {
+					return nil
+				}
+			}
+		}
+		return errors.New("the probe ended before its segment was seen")
+	})
+	if _, err := unix.SysvShmCtl(id, unix.IPC_RMID, nil); err == nil {
+		t.Errorf("segment %d was left behind", id)
+	}
+}
+
+// segmentIn returns the ID of the System V segment in a postmaster.pid, or 0.
+func segmentIn(file string) (id int) {
+	const segmentLine = 6
+	text, _ := os.ReadFile(file)
+	if lines := strings.Split(string(text), "\n"); len(lines) > segmentLine+1 {
+		var key int
+		_, _ = fmt.Sscan(lines[segmentLine], &key, &id)
+	}
+	return id
 }
