@@ -121,13 +121,14 @@ func (n *Node) Signal(sig syscall.Signal) int {
 	return len(pids)
 }
 
-// processes returns the processes that work in this node's temporary directory.
+// processes returns the processes that work in this node's directories. The start probe works in RunDir.
 func (n *Node) processes() (pids []int) {
 	procs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, proc := range procs {
 		cwd, _ := os.Readlink(proc + "/cwd")
 		args, _ := os.ReadFile(proc + "/cmdline")
-		if strings.HasPrefix(cwd, n.Dir()+"/") || strings.Contains(string(args), n.Dir()+"/") {
+		worksHere := strings.HasPrefix(cwd, n.Dir()+"/") || strings.HasPrefix(cwd, n.RunDir()+"/")
+		if worksHere || strings.Contains(string(args), n.Dir()+"/") {
 			pid, _ := strconv.Atoi(filepath.Base(proc))
 			pids = append(pids, pid)
 		}
@@ -135,10 +136,17 @@ func (n *Node) processes() (pids []int) {
 	return pids
 }
 
+// freeze stops all of the node's processes, including those that are forked meanwhile.
+func (n *Node) freeze() {
+	for before, stopped := -1, 0; stopped != before; {
+		before, stopped = stopped, n.Signal(syscall.SIGSTOP)
+	}
+}
+
 // Kill ends all of the node's processes at once, as a crash of the host would, except
 // that unflushed data survives and connections are reset.
 func (n *Node) Kill() {
-	n.Signal(syscall.SIGSTOP) // so that none reacts to the death of another
+	n.freeze() // so that none reacts to the death of another, or creates more shared memory
 	for _, pid := range n.processes() {
 		release := testenv.SharedMemory(pid)
 		release()
