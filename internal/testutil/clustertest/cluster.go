@@ -82,7 +82,7 @@ func New(t testing.TB, o Options) *Cluster {
 		t.Skip(err)
 	}
 	c := &Cluster{
-		t: t, BinDir: bin, Binary: o.Binary, Dir: sharedDir(t, ""), runDir: sharedDir(t, "/dev/shm"),
+		t: t, BinDir: bin, Binary: o.Binary, Dir: sharedDir(t, testenv.ServerRoot(t)), runDir: sharedDir(t, "/dev/shm"),
 		Port: testenv.Port(t), AgentPort: testenv.Port(t), HTTPPort: testenv.Port(t),
 		subnet: fmt.Sprintf("127.%d.%d.", 1+os.Getpid()%251, clusters.Add(1)%256),
 	}

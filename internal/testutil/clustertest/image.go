@@ -21,12 +21,7 @@ func (c *Cluster) Snapshot(nodes ...*Node) Image {
 	}
 	image := Image{sharedDir(c.t, c.Dir)}
 	for _, n := range nodes {
-		for stopped := -1; ; { // a process may have forked meanwhile
-			before := stopped
-			if stopped = n.Signal(syscall.SIGSTOP); stopped == before {
-				break
-			}
-		}
+		n.freeze()
 		defer n.Signal(syscall.SIGCONT)
 	}
 	for _, n := range nodes {
@@ -63,7 +58,7 @@ func (n *Node) Revert(image Image, dirs ...string) {
 func (c *Cluster) Copy(image Image) *Cluster {
 	c.t.Helper()
 	twin := *c
-	twin.Nodes, twin.Dir, twin.runDir = nil, sharedDir(c.t, ""), sharedDir(c.t, "/dev/shm")
+	twin.Nodes, twin.Dir, twin.runDir = nil, sharedDir(c.t, filepath.Dir(c.Dir)), sharedDir(c.t, "/dev/shm")
 	twin.subnet = fmt.Sprintf("127.%d.%d.", 1+os.Getpid()%251, clusters.Add(1)%256)
 	c.t.Cleanup(twin.close)
 	for _, original := range c.Nodes {

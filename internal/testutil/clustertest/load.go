@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // Ack is one acknowledged row of the table ledger.
@@ -17,7 +19,8 @@ type Ack struct {
 	At time.Time
 }
 
-// Load is a client that inserts up to 100 rows a second into whichever node is primary.
+// Load is a client that inserts rows into whichever node is primary: up to 40 a second, or 100 in
+// the long suite.
 type Load struct {
 	c    *Cluster
 	stop func()
@@ -77,8 +80,16 @@ func (l *Load) write(ctx context.Context, n *Node, id int) int {
 		l.mu.Lock()
 		l.acks = append(l.acks, Ack{id, time.Now()})
 		l.mu.Unlock()
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(writePause())
 	}
+}
+
+// writePause bounds the load's CPU time, since the default suite runs several clusters at once.
+func writePause() time.Duration {
+	if testenv.Long() {
+		return 10 * time.Millisecond
+	}
+	return 25 * time.Millisecond
 }
 
 // Acks returns the writes acknowledged so far.

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // patience limits the wait for a start or a stop.
@@ -69,7 +70,7 @@ func Start(t testing.TB, settings ...string) *Server {
 func New(t testing.TB, bin string) *Server {
 	t.Helper()
 	s := &Server{T: t, Bin: bin, Port: 5432, User: "holdfast", Credential: unprivileged(t)}
-	dir, err := os.MkdirTemp("", "pgt") // short: a socket's path has 107 bytes
+	dir, err := os.MkdirTemp(testenv.ServerRoot(t), "pgt") // short: a socket's path has 107 bytes
 	s.check(err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	s.chown(dir)

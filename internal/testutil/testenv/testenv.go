@@ -67,3 +67,19 @@ func Memory(t testing.TB) string {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir
 }
+
+// serverMemory is what the servers of all tests that run at once may need in /dev/shm.
+const serverMemory = 4 << 30
+
+// ServerRoot returns the parent for the directories of test servers: /dev/shm if it is large enough,
+// or "" for the default. Benchmarks and the long suite use the disk.
+func ServerRoot(t testing.TB) string {
+	if _, benchmark := t.(*testing.B); benchmark || Long() {
+		return ""
+	}
+	var st unix.Statfs_t
+	if unix.Statfs("/dev/shm", &st) != nil || st.Bavail*uint64(st.Bsize) < serverMemory || st.Flags&unix.ST_NOEXEC != 0 {
+		return ""
+	}
+	return "/dev/shm"
+}
