@@ -201,11 +201,14 @@ func (p *Peers) Member(name cluster.NodeID) cluster.Member {
 	return cluster.Member{Node: name, Incarnation: p.All[name].Incarnation()}
 }
 
-// Begin makes the first primary, and clones that follow it.
+// Begin makes the first primary, and clones that follow it. A test that needs a system identifier
+// of its own calls the primary's Create first.
 func (p *Peers) Begin(primary cluster.NodeID, standbys ...cluster.NodeID) {
 	p.T.Helper()
-	if _, err := p.All[primary].Create(p.T.Context()); err != nil {
-		p.T.Fatal(err)
+	if n := p.All[primary]; n.Incarnation() == 0 {
+		if err := n.createFromTemplate(p.T.Context()); err != nil {
+			p.T.Fatal(err)
+		}
 	}
 	p.Do(primary, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} })
 	p.Do(primary, func(id uint64) cluster.Effect { return cluster.SetSSN{ID: id, SSN: cluster.SSN{}} })

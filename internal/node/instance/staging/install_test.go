@@ -74,6 +74,9 @@ func TestOtherSystem(t *testing.T) {
 	p := instancetest.NewPeers(t, "a", "b")
 	p.Begin("a", "b")
 	other := instancetest.NewPeers(t, "a")
+	if _, err := other.All["a"].Create(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 	other.Begin("a")
 	other.Do("a", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
 	p.Do("b", func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
