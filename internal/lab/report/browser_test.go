@@ -16,11 +16,28 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestInBrowser opens the page from a file in both schemes and at two widths.
-// With HOLDFAST_SCREENSHOTS=DIR it leaves pictures there.
+// TestInBrowser shares one Chromium among its subtests. With HOLDFAST_SCREENSHOTS=DIR they leave
+// pictures there.
 func TestInBrowser(t *testing.T) {
-	file := writePage(t, html(t, resulttest.Sample(20260314, 6))) // few enough cells for them all to be in sight
 	b := browsertest.Start(t)
+	run := func(name string, test func(*testing.T, *browsertest.Browser)) {
+		t.Run(name, func(t *testing.T) {
+			b.T = t
+			test(t, b)
+		})
+		b.T = t
+	}
+	run("page", testPage)
+	run("states", testStates)
+	run("link to a cell", testLinkOpensItsCell)
+	run("link to a row", testLinkOpensItsRow)
+	run("cell", testCell)
+	run("print", testPrint)
+}
+
+// testPage opens the page from a file in both schemes and at two widths.
+func testPage(t *testing.T, b *browsertest.Browser) {
+	file := writePage(t, html(t, resulttest.Sample(20260314, 6))) // few enough cells for them all to be in sight
 	for _, width := range []int{400, 1400} {
 		for _, scheme := range []string{"light", "dark"} {
 			t.Run(fmt.Sprintf("%s at %d", scheme, width), func(t *testing.T) {
@@ -36,9 +53,9 @@ func TestInBrowser(t *testing.T) {
 	}
 }
 
-// TestStatesInBrowser opens runs in other states, and one whose words are too
+// testStates opens runs in other states, and one whose words are too
 // long for any line, where the room is least.
-func TestStatesInBrowser(t *testing.T) {
+func testStates(t *testing.T, b *browsertest.Browser) {
 	runs := variants()
 	long := resulttest.Sample(1, 1)
 	word := strings.Repeat("unbreakable", 30)
@@ -53,7 +70,6 @@ func TestStatesInBrowser(t *testing.T) {
 		}
 	}
 	runs["long"] = long
-	b := browsertest.Start(t)
 	for _, name := range []string{"empty", "interrupted", "failed", "mixed", "odd", "selftest", "long"} {
 		t.Run(name, func(t *testing.T) {
 			b.T = t
@@ -110,10 +126,9 @@ func checkPage(t *testing.T, b *browsertest.Browser, file string, width int) {
 	}
 }
 
-// TestDeepLinkOpensItsCell follows a link into a closed <details>.
-func TestDeepLinkOpensItsCell(t *testing.T) {
+// testLinkOpensItsCell follows a link into a closed <details>.
+func testLinkOpensItsCell(t *testing.T, b *browsertest.Browser) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 20)))
-	b := browsertest.Start(t)
 	b.Open(file+"#cell-pg-any1-local-nvme-power-off-r17", 1400, "light")
 	var visible bool
 	b.Eval(`document.getElementById('cell-pg-any1-local-nvme-power-off-r17').checkVisibility()`, &visible)
@@ -122,10 +137,9 @@ func TestDeepLinkOpensItsCell(t *testing.T) {
 	}
 }
 
-// TestCommitLinkOpensItsRow follows a link to one measurement in a closed list.
-func TestCommitLinkOpensItsRow(t *testing.T) {
+// testLinkOpensItsRow follows a link to one measurement in a closed list.
+func testLinkOpensItsRow(t *testing.T, b *browsertest.Browser) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 2)))
-	b := browsertest.Start(t)
 	for _, id := range []string{"cell-pg-any1-local-nvme-commit-clients8-r3", "cell-disk-local-nvme-flush-patternappend-callfsync-r1", "cell-pg-any1-local-nvme-round-trip-r1"} {
 		b.Open(file+"#"+id, 400, "dark")
 		var at struct{ There, Visible bool }
@@ -136,10 +150,9 @@ func TestCommitLinkOpensItsRow(t *testing.T) {
 	}
 }
 
-// TestCellInBrowser opens the pages of one fault and of one measurement.
-func TestCellInBrowser(t *testing.T) {
+// testCell opens the pages of one fault and of one measurement.
+func testCell(t *testing.T, b *browsertest.Browser) {
 	run := resulttest.Sample(20260314, 6)
-	b := browsertest.Start(t)
 	for _, id := range []string{"cell-pg-any1-local-nvme-power-off-lag1500-r2", "cell-pg-any1-local-nvme-commit-clients8-r3", "cell-disk-cloud-volume-flush-patternappend-callfsync-r1"} {
 		var page bytes.Buffer
 		if err := report.HTMLCell(&page, run, id); err != nil {
@@ -185,10 +198,9 @@ func TestRealRunInBrowser(t *testing.T) {
 	}
 }
 
-// TestPrints makes a PDF of the page.
-func TestPrints(t *testing.T) {
+// testPrint makes a PDF of the page.
+func testPrint(t *testing.T, b *browsertest.Browser) {
 	file := writePage(t, html(t, resulttest.Sample(20260314, 20)))
-	b := browsertest.Start(t)
 	b.Open(file, 1400, "dark")
 	var out struct{ Data json.RawMessage }
 	browsertest.Unmarshal(t, b.Call("Page.printToPDF", map[string]any{"printBackground": false, "paperWidth": 8.27, "paperHeight": 11.69}), &out)

@@ -207,6 +207,7 @@ func selftest() *result.Run {
 }
 
 func TestRunsInEveryState(t *testing.T) {
+	runs := variants()
 	for name, want := range map[string]string{
 		"empty":       "No cell has finished, so there are no results.",
 		"interrupted": "did not finish",
@@ -216,7 +217,7 @@ func TestRunsInEveryState(t *testing.T) {
 		"damaged":     "pg-any1",
 		"odd":         "18446744073709551615",
 	} {
-		run := variants()[name]
+		run := runs[name]
 		if got := visible(html(t, run)); !strings.Contains(got, want) {
 			t.Errorf("%s: the page does not say %q", name, want)
 		}
@@ -389,7 +390,8 @@ func TestSizeOfLongSeries(t *testing.T) {
 }
 
 func TestTextFitsItsWidth(t *testing.T) {
-	for name, run := range variants() {
+	runs := variants()
+	for name, run := range runs {
 		for _, width := range []int{100, 72, 40} {
 			out := text(t, run, report.TextOptions{Width: width})
 			for _, line := range strings.Split(out, "\n") {
@@ -408,7 +410,7 @@ func TestTextFitsItsWidth(t *testing.T) {
 			}
 		}
 	}
-	run := variants()["sample"]
+	run := runs["sample"]
 	coloured := text(t, run, report.TextOptions{Color: true})
 	if !strings.Contains(coloured, "\x1b[") {
 		t.Error("no colour where it was asked for")

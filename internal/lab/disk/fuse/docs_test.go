@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
 // fenced returns the first block of a language after a heading of a page.
@@ -41,11 +43,7 @@ func TestPageTestYourOwn(t *testing.T) {
 	tmp := t.TempDir()
 	bin := filepath.Join(tmp, "bin")
 	must(t, os.Mkdir(bin, 0o755))
-	build := exec.Command("go", "build", "-o", bin+"/holdfast", "./cmd/holdfast")
-	build.Dir = root
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	must(t, os.Symlink(testbin.Build(t), bin+"/holdfast"))
 	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", fenced(t, page, heading, "sh"))
