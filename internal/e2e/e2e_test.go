@@ -37,12 +37,11 @@ func newBench(t *testing.T) *bench {
 	t.Helper()
 	b := &bench{t: t, dir: t.TempDir(), deadline: deadline}
 	b.bin, b.work = filepath.Join(b.dir, "holdfast"), filepath.Join(b.dir, "work")
-	data, err := os.ReadFile(testbin.Build(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(b.bin, data, 0o755); err != nil {
-		t.Fatal(err)
+	if program := testbin.Build(t); os.Link(program, b.bin) != nil {
+		// A file that this process had written could still be open in another test's child.
+		if out, err := exec.Command("cp", program, b.bin).CombinedOutput(); err != nil {
+			t.Fatalf("cp: %v: %s", err, out)
+		}
 	}
 	b.env = append(os.Environ(), "XDG_STATE_HOME="+filepath.Join(b.dir, "state"))
 	return b
@@ -229,7 +228,7 @@ func (b *bench) eventually(what string, ok func() bool) {
 		if time.Now().After(end) {
 			b.t.Fatalf("not within %v: %s (processes: %v)", patience, what, b.processes())
 		}
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(100 * time.Millisecond) // most conditions read all of /proc
 	}
 }
 

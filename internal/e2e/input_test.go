@@ -102,6 +102,7 @@ func TestRunFolders(t *testing.T) {
 
 // TestTruncatedHistory: evidence that is not whole leaves no verdict.
 func TestTruncatedHistory(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	b.labRun(b.study(`

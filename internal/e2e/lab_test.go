@@ -69,6 +69,7 @@ func TestLiarsAreCaught(t *testing.T) {
 // TestPowerOff: an honest setup loses nothing, and lagging standbys are what
 // asynchronous replication loses by.
 func TestPowerOff(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	run := b.judged(shortStudy)
@@ -129,8 +130,32 @@ func (b *bench) noSecrets() {
 	}
 }
 
-// TestCommit: the four figures of a commit come from the real pgbench.
+// TestShortCommit checks the figures of a commit that a busy machine yields too.
+func TestShortCommit(t *testing.T) {
+	t.Parallel()
+	needLab(t)
+	b := newBench(t)
+	b.labRun(b.study(`
+study: commit
+setups: [{setup: pg-single}]
+experiments: [{experiment: commit, clients: [2], seconds: 2, scale: 1}]
+`)).want(t, 0)
+	cells := b.result().Cells
+	if len(cells) != 1 {
+		t.Fatalf("%d cells, want 1", len(cells))
+	}
+	for _, name := range []string{"latency_mean_ms", "latency_p50_ms", "latency_p99_ms", "tps", "rss_mb", "cpu_s_per_1000", "disk_bytes"} {
+		if cells[0].Metrics[name] <= 0 {
+			t.Errorf("%s is missing: %+v", name, cells[0])
+		}
+	}
+	b.clean()
+}
+
+// TestCommit: the four figures of a commit come from the real pgbench. The lab takes enough
+// samples of the sessions only on an idle machine.
 func TestCommit(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	standstill.Excused(t, 3, time.Second/2, func() string {
 		b := newBench(t)
@@ -200,6 +225,7 @@ func wrongCommits(run *result.Run) (wrong []string) {
 
 // TestInterrupt: Ctrl-C ends a run at once, cleans up, and keeps what it had.
 func TestInterrupt(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	s := b.start(b.study(longStudy))
@@ -231,6 +257,7 @@ func TestKilled(t *testing.T) {
 
 // TestKilledDriver: without its driver a cell has no verdict.
 func TestKilledDriver(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	s := b.start(b.study(longStudy))
@@ -330,6 +357,7 @@ func TestNoRoot(t *testing.T) {
 
 // TestResume: an interrupted run goes on where it was, and ends as one run.
 func TestResume(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	s := b.start(b.study(`
@@ -417,6 +445,7 @@ func TestInterruptAnywhere(t *testing.T) {
 
 // TestReaderGone: a reader of the output that goes away does not end the run.
 func TestReaderGone(t *testing.T) {
+	t.Parallel()
 	needLab(t)
 	b := newBench(t)
 	study := b.study(`

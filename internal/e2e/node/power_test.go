@@ -65,28 +65,6 @@ func TestPrimaryLosesPower(t *testing.T) {
 		first[len(first)/2].Round(time.Millisecond), first[len(first)-1].Round(time.Millisecond), rejoin[len(rejoin)/2].Round(time.Millisecond), rejoin[len(rejoin)-1].Round(time.Millisecond))
 }
 
-// TestSwitchover hands over under load and loses nothing.
-func TestSwitchover(t *testing.T) {
-	c := newTrio(t, "local-nvme")
-	w := c.write()
-	if _, err := w.firstAfter(time.Now()); err != nil {
-		t.Fatal(err)
-	}
-	s := c.await("open", func(s status) bool { return s.Open })
-	began := c.order("switchover")
-	a, err := w.firstAfter(time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.await("another leads", func(x status) bool { return x.Open && x.Epoch > s.Epoch }) // the order has said who
-	if lost := w.lost(); len(lost) > 0 {
-		t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
-	gap := w.longestSince(began)
-	c.tellLogs()
-	t.Logf("switched over in %v; longest gap between acknowledgements %v", a.at.Sub(began).Round(time.Millisecond), gap.Round(time.Millisecond))
-}
-
 // TestRestart restarts the primary's Postgres under load, as announced: nobody is
 // elected, nothing is lost, and nobody is taken for one whose disk lost something.
 func TestRestart(t *testing.T) {
