@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestPaths: every path that cannot be used ends in one line that says why and
@@ -57,6 +59,10 @@ func TestPaths(t *testing.T) {
 		t.Run(want, func(t *testing.T) {
 			if strings.Contains(want, "read-only") {
 				mountReadOnly(t, in("ro"))
+			}
+			refusedByTheDisk := strings.Contains(want, "part of a simulated disk") || want == "is inside the mount point"
+			if refusedByTheDisk && unix.Access("/dev/fuse", unix.R_OK|unix.W_OK) != nil {
+				testenv.SkipMissing(t, "fuse", "this user cannot open /dev/fuse")
 			}
 			code, out, errs := runMeasure(t.Context(), "", c.args...)
 			if code != c.code || !strings.Contains(errs, want) || strings.Count(errs, "\n") != 1 || out != "" {
