@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -61,9 +62,10 @@ func (n *Node) createTemplate(ctx context.Context) error {
 
 func (n *Node) tar(ctx context.Context, mode string, in io.Reader, out io.Writer) error {
 	cmd := exec.CommandContext(ctx, "tar", mode, "-p", "-f", "-", "-C", n.Cfg.DataDir, ".")
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, os.Stderr
+	var stderr strings.Builder
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, &stderr
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("tar %s in %s: %w", mode, n.Cfg.DataDir, err)
+		return fmt.Errorf("tar %s in %s: %w: %s", mode, n.Cfg.DataDir, err, &stderr)
 	}
 	return nil
 }
