@@ -154,4 +154,4 @@ soak: deps-test build ## the long runs: power-off, replication-modes, failover, 
 
 clean: ## remove what builds and killed runs left
 	@if [ -x $(BIN) ]; then $(BIN) lab clean; fi
-	rm -rf bin dist
+	rm -rf bin dist "$${XDG_CACHE_HOME:-$$HOME/.cache}/holdfast-test-programs"
