@@ -97,7 +97,7 @@ func (c *fixture) begin(n *clustertest.Node) *exec.Cmd {
 // await polls fast, because some steps last for milliseconds.
 func (c *fixture) await(what string, reached func() bool) {
 	c.t.Helper()
-	for deadline := time.Now().Add(2 * clustertest.Timeout); !reached(); time.Sleep(4 * time.Millisecond) {
+	for deadline := time.Now().Add(clustertest.CommandTimeout); !reached(); time.Sleep(4 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("timed out waiting for %s", what)
 		}

@@ -32,6 +32,10 @@ const (
 // Timeout bounds every wait for a condition.
 const Timeout = 90 * time.Second
 
+// CommandTimeout ends a command that hangs. A major upgrade takes over three minutes on an
+// overloaded machine.
+const CommandTimeout = 6 * time.Minute
+
 // nodePlaceholder stands for a node's name in the paths given to `cluster init`.
 const nodePlaceholder = "NODENAME"
 

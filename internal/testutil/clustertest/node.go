@@ -184,7 +184,7 @@ func (n *Node) MustRun(args ...string) string {
 }
 
 func run(binary string, env, args []string) Result {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), CommandTimeout)
 	defer cancel()
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, binary, args...)
