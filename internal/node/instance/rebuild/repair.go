@@ -160,7 +160,7 @@ func (a *attempt) repairRoots(ctx context.Context, roots map[uint32]*os.Root) er
 			if len(start.Tablespaces) != len(a.layout.Tablespaces) || slices.ContainsFunc(start.Tablespaces, func(oid uint32) bool { return roots[oid] == nil }) {
 				return errors.New("its tablespaces have changed")
 			}
-			replayFrom = wal.LSN(start.LSN)
+			replayFrom = start.LSN
 			stream.start(ctx, start, cancel)
 			return nil
 		},
