@@ -32,6 +32,10 @@ const (
 // Timeout bounds every wait for a condition.
 const Timeout = 90 * time.Second
 
+// CommandTimeout ends a command that hangs. A major upgrade takes over three minutes on an
+// overloaded machine.
+const CommandTimeout = 6 * time.Minute
+
 // nodePlaceholder stands for a node's name in the paths given to `cluster init`.
 const nodePlaceholder = "NODENAME"
 
@@ -82,7 +86,7 @@ func New(t testing.TB, o Options) *Cluster {
 		t.Skip(err)
 	}
 	c := &Cluster{
-		t: t, BinDir: bin, Binary: o.Binary, Dir: sharedDir(t, ""), runDir: sharedDir(t, "/dev/shm"),
+		t: t, BinDir: bin, Binary: o.Binary, Dir: sharedDir(t, testenv.ServerRoot(t)), runDir: sharedDir(t, "/dev/shm"),
 		Port: testenv.Port(t), AgentPort: testenv.Port(t), HTTPPort: testenv.Port(t),
 		subnet: fmt.Sprintf("127.%d.%d.", 1+os.Getpid()%251, clusters.Add(1)%256),
 	}
