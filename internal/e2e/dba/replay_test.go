@@ -92,9 +92,12 @@ func TestReplayBacklog(t *testing.T) {
 	d.Await("a short expected failover", func(s api.Status) bool {
 		return s.ExpectedFailover != nil && s.ExpectedFailover.Seconds != nil && s.ExpectedFailover.ReplaySeconds < 1
 	})
-	if out := primary.MustRun("status"); !strings.Contains(out, "Expected failover time: about") {
-		t.Errorf("status has no expected failover time:\n%s", out)
-	}
+	d.Eventually("status to print it", func() error { // it is unknown or longer while a standby is behind or overloaded
+		if out := primary.Run("status").Stdout; !strings.Contains(out, "Expected failover time: about") {
+			return fmt.Errorf("status has no expected failover time:\n%s", out)
+		}
+		return nil
+	})
 	slowReplay(t, d.Cluster, false)
 	shortTransactions(t, primary)
 	limitReplay(d.Cluster, "1s", false)
