@@ -61,7 +61,11 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 	if _, flaps := a.inbox.open()[key]; flaps || a.op.mayRepeat {
 		return
 	}
-	if messages := a.inbox.since(began); len(messages) != 2 || !messages[1].ends() {
+	// A failover is told a turn later if the member with the first turn was the one that failed.
+	ofEarlierFailover := func(m message) bool {
+		return len(m.Events) == 1 && m.Events[0].State == notify.Happened && a.beginning(m.Events[0]).endsBefore(began)
+	}
+	if messages := slices.DeleteFunc(a.inbox.since(began), ofEarlierFailover); len(messages) != 2 || !messages[1].ends() {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
 }
