@@ -55,6 +55,13 @@ func (l *ledger) ackedSince(t time.Time, r route) error {
 	return errors.New("none was acknowledged")
 }
 
+// abandonedSince reports whether a writer has given up on a commit after t. Its driver then sends a cancel request.
+func (l *ledger) abandonedSince(t time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.writes, func(w write) bool { return w.outcome == labhistory.Unknown && w.answered.After(t) })
+}
+
 // forgive allows the loss of the writes that were acknowledged in a period. Only an alarm justifies that.
 func (l *ledger) forgive(p period) {
 	l.mu.Lock()

@@ -61,13 +61,22 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 	if _, flaps := a.inbox.open()[key]; flaps || a.op.mayRepeat {
 		return
 	}
-	// A failover is told a turn later if the member with the first turn was the one that failed.
-	ofEarlierFailover := func(m message) bool {
-		return len(m.Events) == 1 && m.Events[0].State == notify.Happened && a.beginning(m.Events[0]).endsBefore(began)
-	}
-	if messages := slices.DeleteFunc(a.inbox.since(began), ofEarlierFailover); len(messages) != 2 || !messages[1].ends() {
+	messages := slices.DeleteFunc(a.inbox.since(began), func(m message) bool { return a.hasOtherCause(m, began) })
+	if len(messages) != 2 || !messages[1].ends() {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
+}
+
+// hasOtherCause reports whether a message is about something else that the history has done.
+func (a *act) hasOtherCause(m message, began time.Time) bool {
+	if len(m.Events) != 1 {
+		return false
+	}
+	e := m.Events[0]
+	// A failover is told a turn later if the member with the first turn was the one that failed.
+	earlierFailover := e.State == notify.Happened && a.beginning(e).endsBefore(began)
+	ownCancel := e.Kind == "wait-cancelled" && a.ledger.abandonedSince(began)
+	return earlierFailover || ownCancel
 }
 
 // lossAlarms say that commits are lost, and ask a person to choose a history.
