@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -50,6 +51,27 @@ func TestPlannedChangesGiveNoError(t *testing.T) {
 	if len(failures) > 0 {
 		t.Errorf("%d errors:\n%s", len(failures), strings.Join(failures[:min(20, len(failures))], "\n"))
 	}
+}
+
+func TestClusterStopDrains(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, patient)
+	p := c.StartProxy(c.IssueProxy("web"), "--pool")
+	c.Await("the proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 1 })
+	open := mustConnect(t, p.Listen, "")
+	mustQuery(t, open, "BEGIN; CREATE TABLE kept (id int)")
+	var stopping sync.WaitGroup
+	defer stopping.Wait()
+	stopping.Go(func() {
+		if r := c.Standbys()[0].Run("cluster", "stop", "--yes"); r.Code != 0 {
+			t.Error(r)
+		}
+	})
+	awaitMetric(c, p, "draining", "1")
+	mustQuery(t, open, "COMMIT")
+	stopping.Wait()
+	c.Nodes[0].MustRun("cluster", "start")
+	awaitValue(c, p.Listen, "", "SELECT count(*) FROM kept", "0")
 }
 
 // TestDrainIsBounded: neither a long transaction nor a frozen proxy stops a switchover.

@@ -81,7 +81,8 @@ const (
 	OpUnlogged       MemberOp = "unlogged-tables"
 	OpAllUnlogged    MemberOp = "all-unlogged-tables"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
-	OpAcknowledge    MemberOp = "acknowledge"  // Alarm
+	OpDrainForStop   MemberOp = "drain-for-stop"
+	OpAcknowledge    MemberOp = "acknowledge" // Alarm
 )
 
 // Acknowledgeable lists the alarms that OpAcknowledge ends.

@@ -56,12 +56,25 @@ func (a *Admin) clusterStep(ctx context.Context, q api.ClusterRequest) (string, 
 	case fenceSteps[q.Step] != nil:
 		if q.Step == api.StepStopPrimary {
 			a.parts.FlushArchive(ctx, s)
+			a.drainPrimary(ctx, s)
 		}
 		edit = func(r *cluster.ClusterState) error { return process.Refusal(change.Fence(r, fenceSteps[q.Step])) }
 	default:
 		return "", process.Refusal(fmt.Errorf("the agent does not support %q: restart it with this version of holdfast", q.Step))
 	}
 	return "", a.updateAndShow(ctx, edit)
+}
+
+// drainPrimary does not keep a stop from going on. An earlier release cannot drain for one.
+func (a *Admin) drainPrimary(ctx context.Context, s api.Status) {
+	if !s.Open || len(s.Proxies) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, AnswerTimeout/3)
+	defer cancel()
+	if r := a.RunOnMember(ctx, api.MemberRequest{Node: cluster.NodeID(s.Primary), Op: api.OpDrainForStop}); r.Error != "" {
+		a.proc.Log.Warn("cannot drain the proxies", "error", r.Error)
+	}
 }
 
 // updateAndShow is store.Store.Update, and returns once this node's status reflects the change.

@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
 // drainedCommand runs a switchover or restart while the proxies hold their clients.
@@ -35,6 +38,26 @@ func (a *Admin) drainedCommand(ctx context.Context, c cluster.Command, run func(
 		r.Warnings = append(r.Warnings, text+"; its clients may see errors")
 	}
 	return r, err
+}
+
+// drainForStop lets the pooled transactions finish before `cluster stop` fences this primary. The
+// proxies hold new ones until it has closed, or until the fence cannot come any more.
+func (a *Admin) drainForStop(ctx context.Context) error {
+	if v := a.obs.Latest(); !v.Open || change.CheckNoUpgrade(v.ClusterState) != nil {
+		return nil
+	}
+	end, unfinished, err := a.parts.Proxies.Drain(ctx)
+	if err != nil {
+		return err
+	}
+	if len(unfinished) > 0 {
+		a.proc.Log.Warn("proxies did not drain", "proxies", strings.Join(unfinished, "; "))
+	}
+	go func() {
+		defer end()
+		observe.WaitFor(a.proc.Ctx, store.UpdateTimeout, func() bool { return !a.obs.Latest().Open })
+	}()
+	return nil
 }
 
 // Disconnect ends a role's pooled clients, and then its sessions on every member.

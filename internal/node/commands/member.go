@@ -62,6 +62,8 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
 	case api.OpAcknowledge:
 		r.Acknowledged, err = a.acknowledge(q.Alarm)
+	case api.OpDrainForStop:
+		err = a.drainForStop(ctx)
 	case api.OpCheckpoint:
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:
