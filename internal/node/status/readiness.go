@@ -1,6 +1,7 @@
 package status
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -78,9 +79,11 @@ func (r *readiness) contradicted(roster cluster.Membership, answers []*api.Local
 	if basis == nil {
 		return nil
 	}
-	heard := basis.Heartbeats()
+	synchronous := basis.View().ClusterState.S
 	for i, l := range answers {
-		if id := roster.Hosts[i].Name; l == nil || !l.Known || l.Postgres.Incarnation != heard[id].Member.Incarnation {
+		id := roster.Hosts[i].Name
+		lostItsData := func(s cluster.Member) bool { return s.Node == id && s.Incarnation != l.Postgres.Incarnation }
+		if l == nil || !l.Known || slices.ContainsFunc(synchronous, lostItsData) {
 			nodes = append(nodes, id)
 		}
 	}
