@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 )
 
@@ -33,8 +34,12 @@ func replaySeconds(l *Local) *float64 {
 }
 
 // EstimateFailover sets ExpectedFailover. Any synchronous standby may have the most WAL and win the
-// election, so the slowest counts. detection is the silence that starts an election.
-func (s *Status) EstimateFailover(detection time.Duration) {
+// election, so the slowest counts.
+func (s *Status) EstimateFailover(timing cluster.Timing) {
+	fixed := timing.Suspect + electionAndPromotion
+	if s.successorWouldWait() {
+		fixed += timing.Degrade
+	}
 	for _, m := range s.Members {
 		if !m.InS || !m.Answers || m.Role == RolePrimary {
 			continue
@@ -44,13 +49,28 @@ func (s *Status) EstimateFailover(detection time.Duration) {
 			return
 		}
 		if t := s.ExpectedFailover; t == nil || *m.ReplaySeconds > t.ReplaySeconds {
-			total := math.Ceil(10*((detection+electionAndPromotion).Seconds()+*m.ReplaySeconds)) / 10
+			total := math.Ceil(10*(fixed.Seconds()+*m.ReplaySeconds)) / 10
 			s.ExpectedFailover = &FailoverTime{Seconds: &total, ReplaySeconds: *m.ReplaySeconds, Standby: m.Node}
 		}
 	}
 	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.InS && m.Role != RolePrimary && m.Overloaded != "" }); i >= 0 && s.ExpectedFailover != nil {
 		s.ExpectedFailover.Overloaded = s.Members[i].Node
 	}
+}
+
+// successorWouldWait reports whether the next primary would have too few standbys, and another
+// member that might become one. Without such a member it degrades at once.
+func (s *Status) successorWouldWait() bool {
+	ready, alive := 0, 0
+	for _, m := range s.Members {
+		if !m.Answers || m.Role != RoleStandby {
+			continue
+		}
+		if alive++; m.InS || m.SameZone {
+			ready++
+		}
+	}
+	return ready-1 < s.K && alive > 1
 }
 
 // String completes "A failover would take".

@@ -8,6 +8,7 @@ import (
 )
 
 func TestExpectedFailover(t *testing.T) {
+	timing := cluster.Timing{Suspect: 500 * time.Millisecond, Degrade: 10 * time.Second}
 	older := func(backlog cluster.LSN) *float64 {
 		return replaySeconds(&Local{Postgres: cluster.Postgres{Running: true, Replayed: 100, End: 100 + backlog}})
 	}
@@ -16,15 +17,30 @@ func TestExpectedFailover(t *testing.T) {
 		"about 41s, of which c replays WAL for 40s":                       new(40.0),
 		"an unknown time: c has WAL to replay, and no speed was measured": older(50 << 20),
 	} {
-		s := Status{FailoverReady: true, Members: []Member{{Node: "a", Role: RolePrimary, Answers: true},
+		s := Status{FailoverReady: true, K: 1, Members: []Member{{Node: "a", Role: RolePrimary, Answers: true},
 			{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.15)}, {Node: "c", InS: true, Answers: true, ReplaySeconds: second},
 			{Node: "reader", Answers: true, ReplaySeconds: new(500.0)}}}
-		if s.EstimateFailover(500 * time.Millisecond); s.ExpectedFailover.String() != want || (s.Failover().Answer == Yes) != (second != nil) {
+		if s.EstimateFailover(timing); s.ExpectedFailover.String() != want || (s.Failover().Answer == Yes) != (second != nil) {
 			t.Errorf("got %q and %+v, want %q", s.ExpectedFailover, s.Failover(), want)
 		}
 	}
 	s := Status{Members: []Member{{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.0), Overloaded: "its disk is saturated"}}}
-	if s.EstimateFailover(500 * time.Millisecond); s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
+	if s.EstimateFailover(timing); s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
 		t.Errorf("with an overloaded standby: %s", s.ExpectedFailover)
+	}
+	s = Status{K: 1, Members: []Member{{Node: "b", Role: RoleStandby, InS: true, Answers: true, ReplaySeconds: new(0.0)}, {}}}
+	for _, c := range []struct {
+		third Member
+		want  string
+	}{
+		{Member{Role: RoleStandby, Answers: true}, "about 11s"},
+		{Member{Role: RoleStandby, Answers: true, SameZone: true}, "about 1s"},
+		{Member{Role: RoleStandby}, "about 1s"},
+		{Member{Role: RoleWitness, Answers: true}, "about 1s"},
+	} {
+		s.Members[1], s.ExpectedFailover = c.third, nil
+		if s.EstimateFailover(timing); s.ExpectedFailover.String() != c.want {
+			t.Errorf("beside %+v: %s", c.third, s.ExpectedFailover)
+		}
 	}
 }

@@ -130,7 +130,7 @@ func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*ap
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}
-	s.EstimateFailover(r.proc.Timing.Suspect)
+	s.EstimateFailover(r.proc.Timing)
 	s.Removed = api.RemovedNames(roster)
 	return s, answers
 }
