@@ -69,14 +69,15 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 
 // hasOtherCause reports whether a message is about something else that the history has done.
 func (a *act) hasOtherCause(m message, began time.Time) bool {
-	if len(m.Events) != 1 {
-		return false
+	for _, e := range m.Events {
+		// What only the last member in turn has seen is told some 40 s later.
+		ofEarlierStep := e.State != notify.Firing && a.beginning(e).endsBefore(began)
+		ownCancel := e.Kind == "wait-cancelled" && a.ledger.abandonedSince(began)
+		if !ofEarlierStep && !ownCancel {
+			return false
+		}
 	}
-	e := m.Events[0]
-	// A failover is told a turn later if the member with the first turn was the one that failed.
-	earlierFailover := e.State == notify.Happened && a.beginning(e).endsBefore(began)
-	ownCancel := e.Kind == "wait-cancelled" && a.ledger.abandonedSince(began)
-	return earlierFailover || ownCancel
+	return true
 }
 
 // lossAlarms say that commits are lost, and ask a person to choose a history.
