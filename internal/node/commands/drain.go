@@ -43,8 +43,12 @@ func (a *Admin) drainedCommand(ctx context.Context, c cluster.Command, run func(
 // drainForStop lets the pooled transactions finish before `cluster stop` fences this primary. The
 // proxies hold new ones until it has closed, or until the fence cannot come any more.
 func (a *Admin) drainForStop(ctx context.Context) error {
-	if v := a.obs.Latest(); !v.Open || change.CheckNoUpgrade(v.ClusterState) != nil {
+	v := a.obs.Latest()
+	if !v.Open {
 		return nil
+	}
+	if err := change.CheckNoUpgrade(v.ClusterState); err != nil { // the stop will be refused
+		return err
 	}
 	end, unfinished, err := a.parts.Proxies.Drain(ctx)
 	if err != nil {
