@@ -33,6 +33,7 @@ type LinkProbed struct {
 	To              NodeID
 	Agent, Postgres bool
 	Either          bool // the agent took a connection or called back
+	Accepted        bool // the peer's kernel accepted on the agent's port, even if the agent did not answer
 }
 
 // CheckLinks asks for the next probes soon.
@@ -48,7 +49,8 @@ type port struct {
 // blockedAfter is how many probes must fail in a row. A lost packet can fail one.
 const blockedAfter = 3
 
-func (m *machine) notePort(p *port, open, listens bool) {
+// notePort records a probe. A port is blocked once all probes have failed for the time of patience.
+func (m *machine) notePort(p *port, open, listens bool, patience time.Duration) {
 	switch {
 	case open:
 		*p = port{}
@@ -58,19 +60,26 @@ func (m *machine) notePort(p *port, open, listens bool) {
 		p.failures, p.since = 1, m.now
 	default:
 		p.failures++
-		p.blocked = p.blocked || p.failures >= blockedAfter && m.now-p.since >= 2*m.cfg.Timing.Suspect
+		p.blocked = p.blocked || p.failures >= blockedAfter && m.now-p.since >= patience
 	}
 }
 
 func (m *machine) linkProbed(e LinkProbed) {
 	m.peers = slices.Clone(m.peers)
-	if p := m.peer(e.To); p != nil {
-		p.probing = false
-		prompt := m.fresh(p.id) && !m.busyLink(p.id) // otherwise a timeout says nothing about the network
-		m.notePort(&p.agent, e.Agent, prompt)
-		m.notePort(&p.either, e.Either, prompt)
-		m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, prompt && p.hb.Listening)
+	p := m.peer(e.To)
+	if p == nil {
+		return
 	}
+	p.probing = false
+	counts, patience := m.fresh(p.id), 2*m.cfg.Timing.Suspect
+	if m.busyLink(p.id) {
+		// Load delays a TLS handshake, and a storm of logins fills Postgres's listen queue.
+		// The kernel accepts on the agent's port all the same, unless the network is at fault.
+		counts, patience = counts && !e.Accepted, m.cfg.Timing.SlowLimit()
+	}
+	m.notePort(&p.agent, e.Agent, counts, patience)
+	m.notePort(&p.either, e.Either, counts, patience)
+	m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, counts && p.hb.Listening, patience)
 }
 
 // probeLinks probes all peers together, so that their results can be compared. It does so seldom

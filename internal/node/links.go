@@ -16,8 +16,12 @@ import (
 func (a *agent) probeLink(ctx context.Context, e cluster.ProbeLink) {
 	result := cluster.LinkProbed{To: e.To}
 	var both sync.WaitGroup
-	both.Go(func() { result.Agent, result.Either = a.peers.Probe(ctx, e.To) })
-	if h, ok := a.Roster.Current().Host(e.To); ok && e.Postgres {
+	h, known := a.Roster.Current().Host(e.To)
+	both.Go(func() {
+		result.Agent, result.Either = a.peers.Probe(ctx, e.To)
+		result.Accepted = result.Agent || known && a.knock(ctx, h.Address, a.Timing.Suspect) == nil
+	})
+	if known && e.Postgres {
 		result.Postgres = a.knock(ctx, h.Postgres, transport.DialTimeout) == nil
 	}
 	both.Wait()

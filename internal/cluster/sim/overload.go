@@ -18,6 +18,7 @@ type overloadState struct {
 
 // Stalls that the agents must ride out, and ones that end in a failover.
 const (
+	unnoticedStall  = 300
 	bearableStall   = 2400
 	unbearableStall = 14000
 )

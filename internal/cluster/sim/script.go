@@ -401,6 +401,8 @@ func (s *Script) fault(what string, args []string) error {
 		n.pgFrozen, n.diskFull = true, true
 	case "freeze":
 		n.frozen = true
+	case "strain":
+		n.overload(unnoticedStall)
 	case "overload":
 		n.overload(bearableStall)
 	case "starve":
