@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -115,12 +116,15 @@ var rareFlags = []struct {
 	{"With --write", "advise", regexp.MustCompile(`^(setup|name|archive|archive-endpoint|node)$`)},
 }
 
-// flagHelp lists the flags of cmd by section. Unless full, it only names the rare ones.
-func flagHelp(cmd *cobra.Command, full bool) string {
+// flagHelp lists the flags of cmd by section, except those in omit. Unless full, it only names the rare ones.
+func flagHelp(cmd *cobra.Command, full bool, omit ...string) string {
 	common, sections := pflag.NewFlagSet("", pflag.ContinueOnError), map[string]*pflag.FlagSet{}
 	common.SortFlags = cmd.Flags().SortFlags
 	var titles []string
 	add := func(f *pflag.Flag) {
+		if slices.Contains(omit, f.Name) {
+			return
+		}
 		for _, s := range rareFlags {
 			if (s.command == "" || s.command == cmd.Name()) && s.names.MatchString(f.Name) {
 				if sections[s.title] == nil {

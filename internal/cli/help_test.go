@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/spf13/pflag"
 )
 
 func TestHelpAndReference(t *testing.T) {
@@ -17,5 +19,28 @@ func TestHelpAndReference(t *testing.T) {
 		if code != exitOK || !regexp.MustCompile(want).MatchString(out.String()) || strings.Contains(out.String(), "lab-driver") {
 			t.Errorf("holdfast %s: exit %d, want %s and no hidden command:\n%s", line, code, want, &out)
 		}
+	}
+}
+
+// A flag is in its command's section, or in a group to which that section links.
+func TestReferenceHasEveryFlag(t *testing.T) {
+	root := newRoot(Env{Getenv: func(string) string { return "" }})
+	page, link := markdownReference(root), regexp.MustCompile("\\(#(\\w+)-flags\\)(?: with the prefix `--(\\w+-)`)?")
+	section := func(title string) string {
+		return regexp.MustCompile(`(?is)## ` + title + `\n.*?(\n#|$)`).FindString(page)
+	}
+	for _, cmd := range documented(root) {
+		text := section(cmd.CommandPath())
+		for _, m := range link.FindAllStringSubmatch(text, -1) {
+			text += strings.ReplaceAll(section(m[1]+" flags"), "--", "--"+m[2])
+		}
+		check := func(f *pflag.Flag) {
+			listed := regexp.MustCompile(`(  |-\w, |\[)--` + f.Name + `[ \]]`)
+			if !f.Hidden && !listed.MatchString(text) {
+				t.Errorf("the reference of %s lacks --%s", cmd.CommandPath(), f.Name)
+			}
+		}
+		cmd.LocalFlags().VisitAll(check)
+		cmd.InheritedFlags().VisitAll(check)
 	}
 }
