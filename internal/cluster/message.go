@@ -47,6 +47,8 @@ type Heartbeat struct {
 	Unpolled   bool `json:"Unpolled,omitempty"` // its agent has just started, and has yet to hear from Postgres
 	Overloaded bool `json:"Overloaded,omitempty"`
 	DiskHangs  bool `json:"DiskHangs,omitempty"`
+	// ListenQueuesFree: it is overloaded, but that does not explain a failed connection to it.
+	ListenQueuesFree bool `json:"ListenQueuesFree,omitempty"`
 	// DeposedInVain: it was lately replaced as the primary, although it was only overloaded.
 	DeposedInVain bool `json:"DeposedInVain,omitempty"`
 

@@ -26,6 +26,9 @@ type Load struct {
 	Runnable int // Postgres processes that run or wait for a CPU
 	Blocked  int // Postgres processes that wait for the disk or for memory, and the agent if its flush is slow
 	RunQueue int // runnable processes of any program, for each CPU of the machine
+
+	// ListenQueuesFree means that no listen queue of this host has overflowed lately.
+	ListenQueuesFree bool
 }
 
 // CPUBound reports whether Postgres's processes queue for the CPUs.

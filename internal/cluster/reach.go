@@ -71,15 +71,17 @@ func (m *machine) linkProbed(e LinkProbed) {
 		return
 	}
 	p.probing = false
-	counts, patience := m.fresh(p.id), 2*m.cfg.Timing.Suspect
+	// Load delays a TLS handshake, but a kernel needs no CPU time to accept a connection.
+	// Only a storm of logins keeps it from that, by filling Postgres's listen queue.
+	heard, patience := m.fresh(p.id), 2*m.cfg.Timing.Suspect
+	slow := e.Accepted && m.busyLink(p.id)
+	mayBeStorm := e.Accepted && m.busy(p.id) && !p.hb.ListenQueuesFree
 	if m.busyLink(p.id) {
-		// Load delays a TLS handshake, and a storm of logins fills Postgres's listen queue.
-		// The kernel accepts on the agent's port all the same, unless the network is at fault.
-		counts, patience = counts && !e.Accepted, m.cfg.Timing.SlowLimit()
+		patience = m.cfg.Timing.SlowLimit()
 	}
-	m.notePort(&p.agent, e.Agent, counts, patience)
-	m.notePort(&p.either, e.Either, counts, patience)
-	m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, counts && p.hb.Listening, patience)
+	m.notePort(&p.agent, e.Agent, heard && !slow, patience)
+	m.notePort(&p.either, e.Either, heard && !slow, patience)
+	m.notePort(&p.postgres, e.Postgres || m.cfg.Witness, heard && p.hb.Listening && !mayBeStorm, patience)
 }
 
 // probeLinks probes all peers together, so that their results can be compared. It does so seldom

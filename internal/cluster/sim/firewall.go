@@ -46,7 +46,7 @@ func (w *World) streams(standby, up int) bool { return w.rules[postgresPort][sta
 func (n *node) probeLink(x cluster.ProbeLink) {
 	w, o := n.w, n.w.find(x.To)
 	result := cluster.LinkProbed{To: x.To, Agent: o.alive && !o.asleep() && w.dials(agentPort, n.i, o.i),
-		Either: o.alive && !o.asleep() && w.calls(n.i, o.i), Postgres: x.Postgres && o.up && !o.frozen && o.pg.running && w.dials(postgresPort, n.i, o.i)}
+		Either: o.alive && !o.asleep() && w.calls(n.i, o.i), Postgres: x.Postgres && o.up && !o.frozen && o.pg.running && !o.slow.logins && w.dials(postgresPort, n.i, o.i)}
 	result.Accepted = o.up && o.alive && w.dials(agentPort, n.i, o.i)
 	n.tell(5, func() { n.deliver(result) })
 }

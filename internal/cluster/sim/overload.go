@@ -12,8 +12,9 @@ import (
 
 // overloadState is the load on one host.
 type overloadState struct {
-	stall int    // the longest time for which the agent does not run; 0: no load
-	run   uint64 // identifies the current overload
+	stall  int    // the longest time for which the agent does not run; 0: no load
+	run    uint64 // identifies the current overload
+	logins bool   // they fill Postgres's listen queue
 }
 
 // Stalls that the agents must ride out, and ones that end in a failover.
@@ -106,7 +107,7 @@ func (w *World) followPrimary(served []cluster.Epoch, loaded *node) {
 // overload lasts until relieve or a power cut.
 func (n *node) overload(stall int) {
 	run, w := n.w.uid(), n.w
-	n.slow = overloadState{stall, run}
+	n.slow = overloadState{stall: stall, run: run}
 	var turns func(frozen *bool, longest int)
 	turns = func(frozen *bool, longest int) {
 		w.after(w.rnd.between(1100, 1600), func() {
@@ -149,7 +150,7 @@ func (n *node) probe() cluster.Event {
 	case n.diskHung:
 		return cluster.ProbeLate{Load: cluster.Load{CPUs: 1, Blocked: 1, Runnable: min(n.slow.stall, 45)}}
 	case n.slow.stall != 0 && p.running && n.refuses() == cluster.RefusesNone && (n.pgFrozen || n.slow.stall == unbearableStall || n.w.rnd.n(4) < 3):
-		return cluster.ProbeLate{LoggingIn: n.w.rnd.chance(0.5), Accepting: true, DiskWorks: true, Load: cluster.Load{CPUs: 1, Runnable: 45}}
+		return cluster.ProbeLate{LoggingIn: n.w.rnd.chance(0.5), Accepting: true, DiskWorks: true, Load: cluster.Load{CPUs: 1, Runnable: 45, ListenQueuesFree: !n.slow.logins}}
 	case p.running && n.pgFrozen:
 		return cluster.ProbeLate{LoggingIn: true, DiskWorks: true}
 	}

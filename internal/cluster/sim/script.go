@@ -403,6 +403,9 @@ func (s *Script) fault(what string, args []string) error {
 		n.frozen = true
 	case "strain":
 		n.overload(unnoticedStall)
+	case "login-storm":
+		n.overload(unnoticedStall)
+		n.slow.logins = true
 	case "overload":
 		n.overload(bearableStall)
 	case "starve":

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -26,6 +27,9 @@ type Watch struct {
 	mu        sync.Mutex
 	last      cluster.Load
 	sampledAt time.Time
+
+	overflows  float64   // of the host's listen queues
+	overflowAt time.Time // when that count was seen to grow
 }
 
 // New does no I/O.
@@ -65,7 +69,27 @@ func (lw *Watch) Sample() cluster.Load {
 	}
 	lw.last, _ = loadOf(lw.DataDir, s.PID)
 	lw.sampledAt = time.Now()
+	if n, known := listenOverflows(); !known || n != lw.overflows {
+		lw.overflows, lw.overflowAt = n, lw.sampledAt
+	}
+	lw.last.ListenQueuesFree = lw.sampledAt.Sub(lw.overflowAt) > overflowRemembered
 	return lw.last
+}
+
+// overflowRemembered outlasts the pauses of clients whose connections were dropped.
+const overflowRemembered = 10 * time.Second
+
+// listenOverflows returns how many connections the kernel has dropped because a listen queue was full.
+func listenOverflows() (n float64, known bool) {
+	self, err := procfs.Self()
+	if err != nil {
+		return 0, false
+	}
+	stats, err := self.Netstat()
+	if err != nil || stats.ListenOverflows == nil {
+		return 0, false
+	}
+	return *stats.ListenOverflows, true
 }
 
 func (lw *Watch) competitors() (runnable, cpus int) {

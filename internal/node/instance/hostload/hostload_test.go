@@ -1,8 +1,13 @@
 package hostload
 
 import (
+	"errors"
+	"fmt"
+	"net"
 	"os/exec"
+	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -50,4 +55,31 @@ func TestBurstIsNoOverload(t *testing.T) {
 			t.Errorf("%v: got %t, want %t", c.runnable, got, c.want)
 		}
 	}
+}
+
+func TestListenOverflows(t *testing.T) {
+	before, known := listenOverflows()
+	if !known {
+		t.Fatal("the kernel's counter cannot be read")
+	}
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = syscall.Close(fd) })
+	err = errors.Join(syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}), syscall.Listen(fd, 1))
+	name, nameErr := syscall.Getsockname(fd)
+	if err = errors.Join(err, nameErr); err != nil {
+		t.Fatal(err)
+	}
+	address := fmt.Sprint("127.0.0.1:", name.(*syscall.SockaddrInet4).Port)
+	for range 10 { // the queue holds two
+		if c, err := net.DialTimeout("tcp", address, 100*time.Millisecond); err == nil {
+			t.Cleanup(func() { _ = c.Close() })
+		}
+		if after, _ := listenOverflows(); after > before {
+			return
+		}
+	}
+	t.Error("a full listen queue was not counted")
 }
