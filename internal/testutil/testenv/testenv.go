@@ -71,6 +71,9 @@ func Memory(t testing.TB) string {
 // serverMemory is what the servers of all tests that run at once may need in /dev/shm.
 const serverMemory = 4 << 30
 
+// noExec is ST_NOEXEC, which package unix has only for Linux.
+const noExec = 8
+
 // ServerRoot returns the parent for the directories of test servers: /dev/shm if it is large enough,
 // or "" for the default. Benchmarks and the long suite use the disk.
 func ServerRoot(t testing.TB) string {
@@ -78,7 +81,7 @@ func ServerRoot(t testing.TB) string {
 		return ""
 	}
 	var st unix.Statfs_t
-	if unix.Statfs("/dev/shm", &st) != nil || st.Bavail*uint64(st.Bsize) < serverMemory || st.Flags&unix.ST_NOEXEC != 0 {
+	if unix.Statfs("/dev/shm", &st) != nil || st.Bavail*uint64(st.Bsize) < serverMemory || st.Flags&noExec != 0 {
 		return ""
 	}
 	return "/dev/shm"
