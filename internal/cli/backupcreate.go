@@ -149,9 +149,12 @@ func archiveSummary(a backup.Status, now time.Time) string {
 	if a.CopyURL != "" {
 		text += "; last copied " + ago(a.LastCopy)
 	}
-	if a.Backups == 0 {
+	switch {
+	case a.Unrestorable == backup.NotListed:
+		text += "\nBackups: not listed yet"
+	case a.Backups == 0:
 		text += "\nBackups: none known yet"
-	} else {
+	default:
 		if text += "\nBackups: "; a.Error != "" || a.Failure != "" || a.Unrestorable != "" {
 			text += "NOT CONFIRMED; last seen "
 		}

@@ -273,6 +273,7 @@ type View struct {
 	Open         bool // accepts writes
 	Busy         bool // an operation on Postgres is under way
 	Overloaded   bool // this host is too busy to answer promptly
+	Unpolled     bool // nothing is known yet about Postgres and its data directory
 	ProbeFails   bool // the write probe fails or hangs
 	HandingOver  bool // a switchover from this node is under way
 	Restarting   bool // an announced restart is under way
@@ -288,6 +289,7 @@ func (s State) View() View {
 	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Promise: s.promise, Marks: s.marks}
 	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
+	v.Unpolled = !s.pgKnown && !s.cfg.Witness
 	v.HandingOver = s.hand.phase != handNone && !s.hand.restart
 	v.Restarting = s.hand.restart || s.restart.turn == TurnTaken
 	if s.rec.stage == recDone {

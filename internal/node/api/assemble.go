@@ -107,7 +107,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 		m.Notify = l.Notify.Status
 	}
 	p := l.Postgres
-	m.noSpace = p.DiskFull
+	m.noSpace, m.unpolled = p.DiskFull, l.Unpolled
 	if p.Exists {
 		m.Incarnation = p.Incarnation
 	}

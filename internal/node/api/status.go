@@ -45,6 +45,7 @@ type Local struct {
 	Replay       *observed.Replay     `json:"replay,omitempty"`    // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
+	Unpolled          bool   `json:"unpolled,omitempty"`           // the agent has yet to look at Postgres and its data directory
 	Flushing          bool   `json:"flushing,omitempty"`           // it writes its pages before a major upgrade
 	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time
 	AwaitsRaft        bool   `json:"awaits_raft,omitempty"`        // its voter is not running, or Raft has not added it yet
@@ -137,7 +138,7 @@ type Member struct {
 
 	reconfig.SettingsStatus
 
-	noSpace bool
+	noSpace, unpolled bool
 }
 
 // Status is a cluster as one of its nodes sees it.

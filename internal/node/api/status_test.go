@@ -113,6 +113,10 @@ var troubles = map[string]func(*looked){
 		l.answers[2].Postgres = cluster.Postgres{}
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
+	"standby-boots": func(l *looked) {
+		l.answers[2].Postgres, l.answers[2].Unpolled = cluster.Postgres{}, true
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
+	},
 	"standby-copy-fails": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
 		l.answers[2].Failed = &Failure{At: at.Add(-10 * time.Second), Why: "pg_basebackup: error: could not write to file: No space left on device"}

@@ -48,6 +48,8 @@ func (m Member) waiting(s *Status) string {
 		return "is being repaired from " + howFar(*m.Copying)
 	case m.Copying != nil:
 		return "is cloning from " + howFar(*m.Copying)
+	case m.unpolled:
+		return "has just started, and has yet to inspect its data directory"
 	case m.LSN == "" && s.Upgrade.Active():
 		return "is linking its files to the new version, or will clone the primary" + m.lastFailure()
 	case m.LSN == "":

@@ -27,7 +27,7 @@ var (
 const silence = 2 * tickInterval
 
 // NotListed is Shared.Unrestorable until a primary has read the archive.
-const NotListed = "no base backup is known yet"
+const NotListed = "the primary has yet to list the backups in the archive"
 
 type alarmTexts map[alarm.Kind]string
 

@@ -70,7 +70,7 @@ func (r *Reporter) Local() api.Local {
 	if !v.Known {
 		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
-	l.AwaitsRaft, l.Busy = !r.store.Votes(), v.Busy
+	l.AwaitsRaft, l.Busy, l.Unpolled = !r.store.Votes(), v.Busy, v.Unpolled
 	l.Flushing = r.sources.Flushing()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
