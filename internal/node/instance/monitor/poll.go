@@ -47,6 +47,7 @@ func (mo *Monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 		last, _ := mo.observed.Last()
 		return last
 	}
+	began := time.Now()
 	mo.postmaster.Discover()
 	s := mo.postmaster.Current()
 	v, known := mo.data.Status.View(s == nil || w.filesDue(time.Now()))
@@ -67,9 +68,10 @@ func (mo *Monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 	short := mo.data.Status.Shortage()
 	v.DiskFull, v.NoSpace, v.NoXIDs = short.Full, short.None, s != nil && s.NoXIDs.Load()
 	mo.checker.Annotate(&v, s)
-	mo.promotions.annotate(&v)
-	mo.observed.Record(v, s)
-	return v
+	if !mo.observed.PromotedSince(began) { // or it would accept the former timeline again
+		mo.promotions.annotate(&v)
+	}
+	return mo.observed.Record(v, s, began)
 }
 
 // pollRunning queries a running server, and falls back to the last observation if it does not

@@ -18,6 +18,7 @@ type State struct {
 	mu         sync.Mutex
 	seen       cluster.Postgres
 	seenOf     *postmaster.Server
+	promotedAt time.Time // when RecordPromotion last ran
 	wroteAt    time.Time // last epoch row or end of recovery
 	answeredAt time.Time // last answered poll
 }
@@ -45,7 +46,8 @@ func (ob *State) RecordPromotion(s *postmaster.Server, h []cluster.Branch, fork 
 	v.History, v.ControlTimeline = h, h[len(h)-1].Timeline
 	v.End, v.Replayed, v.Replayable, v.SelfPromoted = fork, fork, fork, false
 	ob.seen, ob.seenOf = v, s
-	ob.wroteAt = time.Now() // the end of its recovery
+	ob.promotedAt = time.Now()
+	ob.wroteAt = ob.promotedAt // the end of its recovery
 	return v
 }
 
@@ -56,11 +58,22 @@ func (ob *State) Last() (cluster.Postgres, *postmaster.Server) {
 	return ob.seen, ob.seenOf
 }
 
-// Record stores the result of a poll of s, which is nil if no server runs.
-func (ob *State) Record(v cluster.Postgres, s *postmaster.Server) {
+// Record stores the result of a poll of s, which is nil if no server runs, and returns the latest
+// observation. It drops a poll that a promotion has overtaken, which may show the former timeline.
+func (ob *State) Record(v cluster.Postgres, s *postmaster.Server, began time.Time) cluster.Postgres {
 	ob.mu.Lock()
 	defer ob.mu.Unlock()
-	ob.seen, ob.seenOf = v, s
+	if !began.Before(ob.promotedAt) {
+		ob.seen, ob.seenOf = v, s
+	}
+	return ob.seen
+}
+
+// PromotedSince reports whether a promotion was recorded after t.
+func (ob *State) PromotedSince(t time.Time) bool {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	return t.Before(ob.promotedAt)
 }
 
 // Amend replaces the latest observation with a more exact one of the same server.
