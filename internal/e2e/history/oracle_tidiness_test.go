@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // digestTables returns one line for each table of a database, with a digest of its rows.
@@ -47,9 +48,10 @@ func (h *history) digest(m *member) (string, error) {
 	return all, err
 }
 
-// checkLeftovers is the second half. A cleanup may take a little while.
+// checkLeftovers is the second half. The slowest cleanup is that of a repair whose receiver has lost
+// power: the source cannot tell it from a slow disk.
 func (h *history) checkLeftovers() {
-	err := h.poll(selfHelp, func() error {
+	err := h.poll(transport.StreamPatience+selfHelp, func() error {
 		left := []error{h.leftProcesses(h.client, 0), leftDescriptors("the proxy", h.proxy, maxProxyDescriptors)}
 		for _, m := range h.members() {
 			left = append(left, h.leftProcesses(m, 1), h.leftSlots(m), h.leftFiles(m), leftDescriptors("the agent on "+m.Name(), m.process(), maxAgentDescriptors))

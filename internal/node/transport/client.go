@@ -143,8 +143,8 @@ func (e statusError) Is(target error) bool {
 	return target == errors.ErrUnsupported && e.code == http.StatusNotFound
 }
 
-// streamPatience replaces deadPeer for a stream, whose reader may wait for its disk.
-const streamPatience = 2 * time.Minute
+// StreamPatience replaces deadPeer for a stream, whose reader may wait for its disk.
+const StreamPatience = 2 * time.Minute
 
 type connKey struct{}
 
@@ -157,7 +157,7 @@ func WithConn(ctx context.Context, c net.Conn) context.Context {
 // has dialed it.
 func ServeStream(r *http.Request) {
 	if c, ok := r.Context().Value(connKey{}).(*tls.Conn); ok {
-		setPatience(c.NetConn(), streamPatience)
+		setPatience(c.NetConn(), StreamPatience)
 	}
 }
 
@@ -171,7 +171,7 @@ func (c *Client) Stream(ctx context.Context, to cluster.NodeID, address, path st
 	t.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
 		if err == nil {
-			setPatience(conn.(*tls.Conn).NetConn(), streamPatience)
+			setPatience(conn.(*tls.Conn).NetConn(), StreamPatience)
 		}
 		return conn, err
 	}
