@@ -12,7 +12,11 @@ func (h *history) checkQuiet() {
 	h.noteFailovers()
 	for _, m := range h.inbox.all() {
 		for _, e := range m.Events {
-			if e.Severity != notify.Info && e.State != notify.Resolved && !h.calendar.troubled(h.beginning(e)) {
+			seen := h.beginning(e)
+			if e.Cause != "" { // planned work may have begun what a later fault keeps up
+				seen.to = m.at
+			}
+			if e.Severity != notify.Info && e.State != notify.Resolved && !h.calendar.troubled(seen) {
 				failf(quiet, "%s was seen at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
 			}
 		}
