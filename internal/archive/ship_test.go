@@ -173,6 +173,41 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 	p.holdfast(0, "To restore them, add --timeline 1", "restore", "--to", p.newPath(), "--to-time", afterX)
 }
 
+// A new primary whose agent has just started asks for other writers. The deposed one answers until
+// it has fenced itself. One that answers for longer is a copy.
+func TestDeposedPrimaryAnswers(t *testing.T) {
+	t.Parallel()
+	const often = 100 * time.Millisecond
+	for name, fences := range map[string]bool{"and fences itself": true, "and goes on": false} {
+		t.Run(name, func(t *testing.T) {
+			old := newSite(t).initdb().startShipping(ship.Config{CheckInterval: often})
+			old.backup(old)
+			p := old.seedStandby()
+			old.write("a")
+			old.shipped()
+			old.quorum.Store(uint64(old.lsn()))
+			p.catchUp(old)
+			p.promote()
+			answerAfter := func(id string) (q archive.Question) {
+				eventually(t, "the old primary answers", func() bool {
+					q, _ = p.store.ReadQuestion(t.Context())
+					return q.Answered && q.ID != id
+				})
+				return q
+			}
+			earlier := answerAfter("")
+
+			cold := func(context.Context) archive.Standing { return archive.Standing{Cold: true} }
+			p.startShipping(ship.Config{CheckInterval: often, Standing: cold, PredecessorUntil: time.Now().Add(5 * time.Second)})
+			if answerAfter(earlier.ID); fences {
+				old.stopShipping()
+			}
+			eventually(t, "the shipper decides", func() bool { st := p.shipper.Status(); return st.Admitted || st.Diverged != nil })
+			equal(t, "admitted", p.shipper.Status().Admitted, fences)
+		})
+	}
+}
+
 // A standby counts a switched segment as complete before the padding has arrived. If the primary
 // fails then, the standby's file keeps what it held before it was recycled.
 func TestFailoverDuringASegmentSwitch(t *testing.T) {

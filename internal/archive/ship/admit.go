@@ -45,10 +45,14 @@ func (s *Shipper) admit(ctx context.Context, x *archive.Index, dir walDir) error
 		return &archive.Divergence{Tip: c.Tip}
 	case archive.Ask:
 		s.cfg.Log.Info("checking that the archive has no other writer")
+		asked := time.Now()
 		switch life, err := s.cfg.Archive.AskWriter(ctx, s.cfg.Identity, c.Tip, s.cfg.CheckInterval); {
 		case err != nil:
 			return err
 		case life == archive.Grown && c.Relation == archive.Contained:
+			return errResume
+		case life == archive.Answered && asked.Before(s.cfg.PredecessorUntil):
+			wait.Sleep(ctx, time.Until(s.cfg.PredecessorUntil))
 			return errResume
 		case life != archive.Silent:
 			return &archive.Divergence{Tip: c.Tip, Rival: true}

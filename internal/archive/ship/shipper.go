@@ -54,6 +54,9 @@ type Config struct {
 	// AwaitConfirmed blocks until the cluster confirms that this is still its primary, or ctx ends.
 	// Until then, another history in the archive may be that of its successor. It may be nil.
 	AwaitConfirmed func(context.Context)
+	// PredecessorUntil is how long the primary before this one may go on, because it is cut off
+	// and has yet to fence itself. Its answer is no sign of a copy.
+	PredecessorUntil time.Time
 	// Starts returns those that the cluster remembers. It may be nil.
 	Starts func() []archive.ColdStart
 	// Reports returns the damage that readers have found. It may be nil.

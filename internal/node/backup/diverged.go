@@ -74,6 +74,16 @@ func (t *term) standing(ctx context.Context) archive.Standing {
 	return out
 }
 
+// predecessorUntil implements ship.Config.PredecessorUntil. Only a promotion deposes another
+// member. Its disk may be slower than ours, which lengthens its timers.
+func (t *term) predecessorUntil() time.Time {
+	chain := t.service.State().ClusterState.Chain
+	if len(chain) < 2 || chain[len(chain)-1].Epoch != t.epoch {
+		return time.Time{}
+	}
+	return t.began.Add(2*t.service.SelfFence + tickInterval)
+}
+
 // awaitConfirmed implements ship.Config.AwaitConfirmed. After a planned stop, there may be no majority to ask.
 func (t *term) awaitConfirmed(ctx context.Context) {
 	for ask := t.service.IsPrimary; ask != nil && !t.stopped && !ask(ctx, t.epoch); {

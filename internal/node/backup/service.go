@@ -51,6 +51,8 @@ type Options struct {
 
 	Postgres Postgres
 	State    func() State
+	// SelfFence is how long a primary goes on without a Raft majority.
+	SelfFence time.Duration
 	// IsPrimary asks the Raft majority whether the primary is still that of the given epoch. It may be nil.
 	IsPrimary func(context.Context, cluster.Epoch) bool
 	// Send delivers a request to a member's Serve, which may be this one's.

@@ -104,7 +104,7 @@ func (t *term) archive() error {
 	control, _ := wal.ReadControl(s.DataDir) // a start ends with a checkpoint; without it, a later commit stands for the start
 	shipper := ship.New(ship.Config{Archive: a, Source: src, Began: xlog.LSN(control.Redo), Identity: id, WALDir: s.walDir(),
 		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log,
-		CheckInterval: t.settings.checkInterval(), Standing: t.standing, AwaitConfirmed: t.awaitConfirmed,
+		CheckInterval: t.settings.checkInterval(), Standing: t.standing, AwaitConfirmed: t.awaitConfirmed, PredecessorUntil: t.predecessorUntil(),
 		Starts: s.starts, Reports: s.reports, Committed: s.noteStart})
 	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
 	t.mu.Lock()
