@@ -107,7 +107,8 @@ func (t *tracker) explains(cause, symptom *episode) bool {
 	}
 	retired := cause.retiredAt.After(cause.last) && !symptom.last.Before(cause.retiredAt)
 	nextHost := cause.Planned != "" && cause.Kind == symptom.Kind && symptom.began().After(cause.last) && !cause.last.IsZero()
-	if retired || nextHost {
+	hidden := symptom.Event && symptom.Planned == "" && !t.sees(cause) // it would be told under RESOLVED
+	if retired || nextHost || hidden {
 		return false
 	}
 	inTime := timely(symptom.began()) || timely(symptom.severeSince) || timely(symptom.orphanedAt)
