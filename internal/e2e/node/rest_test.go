@@ -37,12 +37,12 @@ const ownMemoryAtRest = 20 << 20
 // restWindow is how long the work is counted for.
 const restWindow = 3 * time.Second
 
-// TestAtRest counts the work of idle agents. It waits for one window within the limits, since a
-// cluster takes some time to settle, a stall makes it poll faster for a moment, and a few checks run
-// only once a minute.
+// TestAtRest counts the work of idle agents. For each agent, it waits for one window within the
+// limits: a cluster takes some time to settle, a few checks run only once a minute, and an agent
+// that notices a stall of the machine stays active for 10 s.
 func TestAtRest(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--archive", t.TempDir()}})
-	last := make([]string, len(c.Nodes))
+	rested := make([]string, len(c.Nodes)) // the counts of each agent's window
 	c.Eventually("the agents to stay within their limits", func() error {
 		primary := c.Primary()
 		var before []work
@@ -65,13 +65,15 @@ func TestAtRest(t *testing.T) {
 				return err
 			}
 			counts, over := limits.check(before[i], after)
-			if last[i] = n.Name + ": " + counts; len(over) > 0 {
+			if len(over) == 0 {
+				rested[i] = n.Name + ": " + counts
+			} else if rested[i] == "" {
 				errs = append(errs, fmt.Errorf("%s: %s", n.Name, strings.Join(over, ", ")))
 			}
 		}
 		return errors.Join(errs...)
 	})
-	t.Log("\n" + strings.Join(last, "\n"))
+	t.Log("\n" + strings.Join(rested, "\n"))
 }
 
 // check describes the work between two samples, and lists what is over its limit.
