@@ -87,12 +87,16 @@ func TestFullMemberLetsClientsPass(t *testing.T) {
 		}
 	})
 	full := d.Primary()
-	for range 2 { // first the primary, then the same member as a standby
+	dsn := strings.TrimSpace(full.MustRun("dsn", "--for", "libpq", "--user", clustertest.AppUser, "--database", clustertest.AppUser))
+	if !strings.Contains(dsn, "@"+full.Host+":") {
+		t.Fatalf("clients would not try %s first: %s", full.Name, dsn)
+	}
+	dsn += "&connect_timeout=60" // a busy machine can stand still for longer than the printed timeout
+	for range 2 {                // first the primary, then the same member as a standby
 		stop := d.keepFull(filepath.Join(full.Dir(), "disk", "log"))
 		d.Await("its stop", func(s api.Status) bool {
 			return s.Open && s.Primary != full.Name && strings.Contains(strings.Join(s.Waiting, "\n"), full.Name+" has a full disk")
 		})
-		dsn := strings.TrimSpace(d.Primary().MustRun("dsn", "--for", "libpq", "--user", clustertest.AppUser, "--database", clustertest.AppUser))
 		for range 20 {
 			d.psql(dsn, "SELECT txid_current()")
 		}
