@@ -83,6 +83,30 @@ func TestAgentRestartInAStorm(t *testing.T) {
 	s.endure(10*time.Second, func() {})
 }
 
+// Load does not excuse a firewall. Nobody could follow that standby, so the other one must take over.
+func TestFirewallInAStorm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, ports := range map[string][]string{"postgres": {toPostgres}, "both": {toPostgres, toAgent}} {
+		t.Run(name, func(t *testing.T) {
+			s := newStorm(t, true)
+			d := &drill{trio: s.trio, w: s.write(), primary: s.primary, standby: s.targets[0], other: s.targets[1]}
+			s.targets = s.targets[:1]
+			s.busyQueries(85)
+			s.await("overloaded", func(x status) bool { return x.Members[d.standby].Overloaded != "" })
+			for _, port := range ports {
+				d.firewall(d.standby, "input", port+onlyNew+drop)
+			}
+			d.named(d.other)
+			s.await("without the standby", func(x status) bool { return len(x.S) == 1 })
+			d.powerOff(d.primary)
+			d.serves()
+			if !d.acceptsWrite(d.other) {
+				t.Error("the standby without a firewall has not taken over")
+			}
+		})
+	}
+}
+
 func newStorm(t *testing.T, onStandbys bool) *storm {
 	oneCPU := []string{"GOMAXPROCS=1"} // as if the agents had been confined before their start
 	s := &storm{trio: newTrioWith(t, oneCPU, "local-nvme", "--archive", sharedArchive(t)), onStandbys: onStandbys, ended: make(chan error, 1)}
@@ -250,6 +274,11 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 		now, err := s.statusOf(calm)
 		if s.must(err); now.Epoch != before.Epoch || len(now.S) != 2 || s.index(now.Primary) != s.primary {
 			s.t.Fatalf("after %v, the cluster has changed: %+v", time.Since(began), now)
+		}
+		for _, m := range now.Members {
+			if text := m.Alarms["link-blocked"]; text != "" {
+				s.t.Fatalf("after %v, %s blames the network: %s", time.Since(began), m.Node, text)
+			}
 		}
 	}
 	_, err = w.firstAfter(time.Now())
