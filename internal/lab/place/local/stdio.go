@@ -1,9 +1,11 @@
 package local
 
 import (
+	"errors"
 	"io"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
@@ -90,8 +92,28 @@ func (c *copying) output(w io.Writer) (*os.File, error) {
 		return nil, err
 	}
 	c.theirs, c.ours = append(c.theirs, pw), append(c.ours, pr)
-	c.outputs = append(c.outputs, func() { _, _ = io.Copy(w, pr) })
+	c.outputs = append(c.outputs, func() { copyOutput(w, pr) })
 	return pw, nil
+}
+
+// maxPipeBytes is the most that a pipe holds by default, on a kernel with pages of 64 kB.
+const maxPipeBytes = 1 << 20
+
+// copyOutput copies a pipe until its end or its deadline. At the deadline, it still takes what the
+// pipe holds, because a busy machine may not have let it read until then.
+func copyOutput(w io.Writer, pipe *os.File) {
+	if _, err := io.Copy(w, pipe); !errors.Is(err, os.ErrDeadlineExceeded) {
+		return
+	}
+	raw, err := pipe.SyscallConn()
+	if err != nil {
+		return
+	}
+	rest, n := make([]byte, maxPipeBytes), 0
+	_ = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), rest) }) // the pipe does not block
+	if n > 0 {
+		_, _ = w.Write(rest[:n])
+	}
 }
 
 func (c *copying) fds() []int {
@@ -112,17 +134,11 @@ func (c *copying) begin() {
 const outputGrace = 500 * time.Millisecond
 
 func (c *copying) finish() {
-	read := make(chan struct{})
-	go func() {
-		c.wg.Wait()
-		close(read)
-	}()
-	select {
-	case <-read:
-	case <-time.After(outputGrace):
+	for _, f := range c.ours {
+		_ = f.SetReadDeadline(time.Now().Add(outputGrace))
 	}
+	c.wg.Wait()
 	c.closeOurs()
-	<-read
 }
 
 func (c *copying) closeTheirs() { closeFiles(c.theirs) }
