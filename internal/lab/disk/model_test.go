@@ -384,16 +384,15 @@ func (m *machine) checkRandomPosix(t *rapid.T, old *reference) {
 		t.Fatalf("operations %v were kept, which need %v", keep, whole)
 	}
 	base := old.durable.clone()
-	free := map[uint64]bool{}
+	lostFree := map[uint64]bool{} // the last operation that freed pages of the file was lost
 	for i, p := range old.pending {
 		if keep[i] {
 			p.f(base)
-		} else if p.clip != nil {
-			free[p.inode] = true
+		} else if p.at == old.frees[p.inode] {
+			lostFree[p.inode] = true
 		}
 	}
-	// A truncation that grows a file frees nothing.
-	if d := m.sectors(old, alive(base), func(ino uint64) bool { return free[ino] && old.behind(ino, old.frees[ino]) }); d != "" {
+	if d := m.sectors(old, alive(base), func(ino uint64) bool { return lostFree[ino] }); d != "" {
 		t.Fatalf("after the operations %v: %s", keep, d)
 	}
 }
@@ -489,4 +488,26 @@ func TestModel(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Once a hole is durable, a lost truncation that only grows the file protects no page.
+func TestModelOfAHoleBeforeGrowth(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := &machine{img: newMemImage(), ref: newReference(), policy: RandomSectors, posix: true, now: 1e18}
+		m.ref.posix = true
+		m.open(t, rapid.Uint64().Draw(t, "seed"))
+		const mode = syscall.S_IFREG | 0o600
+		file, err := m.s.Create(Root, "a", NewNode{Mode: mode}, m.now)
+		want(t, "create", err, nil)
+		m.ref.create(Root, "a", file.Ino, mode, "")
+		content := bytes.Repeat([]byte{1}, 2*PageSize)
+		want(t, "write", m.s.Write(file.Ino, content, 0, m.now), nil)
+		m.ref.write(file.Ino, content, 0)
+		m.Sync(t)
+
+		want(t, "fallocate", m.s.Fallocate(file.Ino, FallocZeroRange, 1, 3*PageSize, m.now), nil)
+		m.ref.punch(file.Ino, 1, 1+3*PageSize)
+		m.ref.truncate(file.Ino, 1+3*PageSize)
+		m.Cut(t)
+	})
 }
