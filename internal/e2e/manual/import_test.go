@@ -60,6 +60,8 @@ func TestImportPage(t *testing.T) {
 	member.primary().sql("postgres", "DROP DATABASE shop")
 	s.replace("SOURCE_DSN", "postgres://holdfast_import@"+source.Addr+"/shop")
 	member.run("PGPASSWORD=example " + page.Span("holdfast import start SOURCE_DSN --offline"))
+	member.await(status.Text, "- role app existed in this cluster…") // since the first import
+	member.primary().answer(page.Block(`\password app`).Text, "example\nexample\n", 0)
 	member.await(status.Text, "Ready: yes…")
 	member.answer(page.Span("holdfast import cutover"), "yes\n", 0)
 	s.shows(member.primary().sql("shop", countEvents), "44")
