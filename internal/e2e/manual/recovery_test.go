@@ -15,6 +15,8 @@ func TestDisasterRecoveryPage(t *testing.T) {
 	for _, h := range hosts {
 		h.await(psql("app", countInvoices), "42")
 	}
+	hosts[0].run("holdfast config set work_mem=17MB")
+	hosts[0].run("holdfast backup create") // the settings travel in a base backup
 	forceAFailover(s, page, hosts)
 	recoverFromOneSurvivor(s, page, hosts[2], hosts[1])
 	s.powerOff(hosts[2])
@@ -71,6 +73,9 @@ func createFromTheArchive(s *site, page *manualtest.Page) []*host {
 	s.shows(hosts[0].run(page.Span("holdfast status")), "Failover: ready")
 	s.shows(w.run(`PGPASSWORD=$(cut -d: -f5 orders/app.pgpass | head -n 1) psql -XAtw -h 10.0.1.1 -U app -c 'SELECT current_user'`), "app")
 	hosts[1].await(psql("app", countInvoices), "43")
+	s.shows(hosts[0].run(page.Span("holdfast config list")), "…work_mem…17MB…postgresql.conf…")
+	hosts[0].run(page.Span("holdfast config set") + " work_mem=18MB")
+	hosts[1].await(psql("app", "SHOW work_mem"), "18MB")
 	return hosts
 }
 
