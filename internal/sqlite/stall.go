@@ -115,8 +115,9 @@ type overdue struct {
 	due  time.Time
 }
 
-// observe returns a level whose next file is long overdue, or 0.
-func (w *compactionWatch) observe(files []replica.File, snapshots time.Duration, now time.Time) int {
+// observe returns a level whose next file is long overdue, or 0. starved is when Litestream last waited
+// for its host. That postpones the answer, as it does for an upload.
+func (w *compactionWatch) observe(files []replica.File, snapshots time.Duration, starved, now time.Time) int {
 	last, largest := map[int]uint64{}, int64(0)
 	for _, f := range files {
 		last[f.Level], largest = max(last[f.Level], f.Max), max(largest, f.Size)
@@ -137,7 +138,7 @@ func (w *compactionWatch) observe(files []replica.File, snapshots time.Duration,
 		default:
 			o = overdue{last[l.level], now.Truncate(l.period).Add(l.period)} // Litestream's schedule
 		}
-		if behind[l.level] = o; now.Sub(o.due) > allowance {
+		if behind[l.level] = o; now.Sub(o.due) > allowance && now.Sub(starved) > stallLimit {
 			w.behind, w.restarts = nil, w.restarts+1
 			return l.level
 		}

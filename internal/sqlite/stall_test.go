@@ -77,10 +77,39 @@ func TestOverdueCompaction(t *testing.T) {
 		var w compactionWatch
 		got := 0
 		for at := int64(0); at < 120 && got == 0; at += 8 {
-			got = w.observe(files, 24*time.Hour, time.Unix(at, 0))
+			got = w.observe(files, 24*time.Hour, time.Time{}, time.Unix(at, 0))
 		}
 		if got != c.want {
 			t.Errorf("%s: level %d", name, got)
+		}
+	}
+}
+
+// The first snapshot never arrives, and the epoch is listed every 8 s.
+func TestOverdueCompactionOnABusyHost(t *testing.T) {
+	for name, c := range map[string]struct {
+		starved func(second int64) bool
+		want    int64
+	}{
+		"never":            {func(int64) bool { return false }, 64},
+		"once":             {func(s int64) bool { return s == 30 }, 64},
+		"twice a minute":   {func(s int64) bool { return s%30 == 0 }, 72},
+		"for five minutes": {func(s int64) bool { return s <= 300 }, 312},
+	} {
+		var w compactionWatch
+		var starved time.Time
+		at := int64(0)
+		for ; at < 3600; at++ {
+			now := time.Unix(at, 0)
+			if c.starved(at) {
+				starved = now
+			}
+			if at%8 == 0 && w.observe([]replica.File{{Level: 0, Max: 1}}, 24*time.Hour, starved, now) > 0 {
+				break
+			}
+		}
+		if at != c.want {
+			t.Errorf("starved %s: restarted after %d s, want %d s", name, at, c.want)
 		}
 	}
 }

@@ -117,9 +117,9 @@ func (m *monitor) audit(ctx context.Context) {
 			compactions.behind = nil
 			continue
 		}
-		var starved bool
+		var starved time.Time
 		m.update(func() {
-			starved = time.Since(m.starved) < time.Minute
+			starved = m.starved
 			if m.audited = true; lost { // compaction has replaced the increments
 				m.txid = max(m.txid, result.TXID-1)
 			}
@@ -127,7 +127,7 @@ func (m *monitor) audit(ctx context.Context) {
 		if !m.p.isMember() {
 			_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
 		}
-		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), time.Now()); level > 0 && !starved {
+		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), starved, time.Now()); level > 0 {
 			offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
 		}
 		pause *= time.Duration(min(1+len(result.Files)/1000, 8)) // a request lists 1000 files
