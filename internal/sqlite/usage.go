@@ -34,15 +34,18 @@ type usage struct {
 	locked          time.Time
 
 	writer               dbfile.Transaction
-	begun, written, seen time.Time // when it was first seen, last seen to write or to wait for the disk, and last seen
+	begun, written, seen time.Time // when it was first seen, last seen to write (plus its waits for the disk since), and last seen
 }
 
 // observeWriter must precede observe, which records the last commit.
 func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, waits bool, now time.Time) {
-	if !u.writer.Open || t.PID != u.writer.PID || wal != u.last {
+	switch {
+	case !u.writer.Open || t.PID != u.writer.PID || wal != u.last:
 		u.begun, u.written = now, now
-	} else if waits || !t.Written.Equal(u.writer.Written) {
+	case !t.Written.Equal(u.writer.Written):
 		u.written = now
+	case waits: // any thread of the process may be the one that waits, so this only pauses the count
+		u.written = u.written.Add(now.Sub(u.seen))
 	}
 	u.writer, u.seen = t, now
 }

@@ -31,3 +31,18 @@ func TestASlowDiskIsNoLockHolder(t *testing.T) {
 		}
 	}
 }
+
+// Another thread of the application waits for the disk every 7 s, while its transaction is forgotten.
+func TestABriefWaitHidesNoLockHolder(t *testing.T) {
+	var u usage
+	began := time.Now()
+	for second := range 60 {
+		now := began.Add(time.Duration(second) * time.Second)
+		u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, second%7 == 0 && u.writerIsQuiet(), now)
+		var h Health
+		u.raise(&h, now)
+		if want := second >= 12; h.has(replica.AlarmWriteLock) != want {
+			t.Fatalf("after %d s: alarms %v", second, h.Alarms)
+		}
+	}
+}
