@@ -430,6 +430,9 @@ func (c imaged) putBackOtherHistory() {
 	save(".lost")
 	putBack(".image")
 	c.boot(c.Nodes...)
+	if len(c.Nodes) > 1 {
+		c.switchOver() // a cold start may keep the primary and its timeline
+	}
 	c.mark("x")
 	c.fillSegments(3)
 	c.awaitArchived()
