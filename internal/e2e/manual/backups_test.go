@@ -42,7 +42,7 @@ func TestBackupsPage(t *testing.T) {
 	s.shows(a.run(verify.Text), verify.Output)
 	a.run(page.Span("holdfast backup pin ID"))
 	s.shows(a.run("holdfast backup list"), "…"+id+"…pinned…")
-	s.shows(a.run(page.Span("holdfast backup prune --dry-run")), "…"+id+"…pinned…")
+	s.shows(a.run(page.Span("holdfast backup prune --dry-run")), "…"+id+": it is within keep_for")
 	a.run("mkdir /srv/copy; " + page.Span("holdfast backup copy") + " --to file:///srv/copy/orders; holdfast backup verify --from file:///srv/copy/orders")
 
 	encrypt(s, page, hosts)
