@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/manualtest"
 )
 
-// startSource starts the example's server, with 58 tables of which one has no key.
+// startSource starts the example's server, with 58 tables of which one has no primary key.
 const startSource = `cd /; install -d -o postgres /srv/source
 as='runuser -u postgres -- /usr/lib/postgresql/15/bin/'
 ${as}initdb -N -D /srv/source -E UTF8 --locale C --auth-local trust >/dev/null
@@ -17,13 +17,14 @@ psql -Xq -v ON_ERROR_STOP=1 -h /tmp -U postgres <<'END'
 CREATE ROLE app LOGIN PASSWORD 'example';
 CREATE DATABASE shop OWNER app;
 \connect shop app
-CREATE TABLE events AS SELECT generate_series(1, 42) AS id;
+CREATE TABLE events (id int NOT NULL UNIQUE);
+INSERT INTO events SELECT generate_series(1, 42);
 SELECT format('CREATE TABLE t%s (id int PRIMARY KEY)', n) FROM generate_series(1, 57) n \gexec
 END`
 
 const (
 	onSource    = "psql -XqAt -v ON_ERROR_STOP=1 -h /tmp -U postgres "
-	sourceWrite = "PGPASSWORD=example psql -Xq -h db.example.com -U app shop -c 'INSERT INTO events VALUES (0)'"
+	sourceWrite = "PGPASSWORD=example psql -Xq -h db.example.com -U app shop -c 'INSERT INTO events SELECT max(id) + 1 FROM events'"
 	countEvents = "SELECT count(*) FROM events"
 )
 
