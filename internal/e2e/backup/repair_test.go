@@ -192,6 +192,11 @@ func TestStandbyWithoutControlFile(t *testing.T) {
 		n.AwaitRebuild(former)
 	}
 	n.CheckRebuilt()
+	log, err := os.ReadFile(n.LogFile())
+	c.must(err)
+	if since := log[bytes.LastIndex(log, []byte("repaired the data directory")):]; bytes.Contains(since, []byte("kind=config-invalid")) {
+		t.Error("the repaired directory was blamed for the old one's damage")
+	}
 }
 
 // BenchmarkRepair rebuilds a standby that has missed an update of 1 % of the rows and whose hint bits

@@ -68,7 +68,8 @@ type Checker struct {
 	nextConf, storedConf pgconf.Cache // as a start would have it, and as it is on disk
 
 	// Used only by run.
-	parsed struct {
+	incarnation cluster.Incarnation // of the data directory that parsed and scanned are about
+	parsed      struct {
 		digest string
 		at     time.Time
 		err    error
@@ -159,6 +160,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 	var invalid, edited, inherited, unportable string
 	var files dircheck.Finding
 	if ck.data.HasUsableData() {
+		ck.forgetReplacedDirectory()
 		seen, s := ck.observed.Last()
 		conf := ck.nextConf.Read(ck.Env, pgconf.New(ck.Env, ck.config.UserConfig()))
 		next := startcheck.NewProbe(ck.Env, conf, ck.postmaster.RunningPID())
@@ -202,6 +204,15 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 		ck.checkReplacedPages()
 	}
 	return r
+}
+
+// forgetReplacedDirectory drops what was found in a data directory that a rebuild has since replaced.
+func (ck *Checker) forgetReplacedDirectory() {
+	if now := ck.data.CurrentIncarnation(); now != ck.incarnation {
+		ck.incarnation = now
+		ck.parsed.digest, ck.parsed.err = "", nil
+		ck.scanned.finding, ck.scanned.next = dircheck.Finding{}, time.Time{}
+	}
 }
 
 func errorText(err error) string {
