@@ -40,12 +40,16 @@ func WentBack(confirmed Sighting, pg Postgres) bool {
 
 // GoesOnWithout reports whether a serving cluster lacks what a directory had before it WentBack,
 // without anybody's consent. On the same timeline, that directory is still the primary.
-func (r ClusterState) GoesOnWithout(confirmed Sighting) bool {
+// own is the directory before it got WAL from another member. If it started as the primary again,
+// it has put new records at the lost positions, so a fork among those proves nothing.
+func (r ClusterState) GoesOnWithout(confirmed Sighting, own Postgres) bool {
 	next := slices.IndexFunc(r.Chain, func(b Branch) bool { return b.Timeline > confirmed.Timeline })
 	if next < 1 {
 		return true
 	}
-	lacks := r.Chain[next-1].Timeline != confirmed.Timeline || r.Chain[next].Fork < confirmed.LSN
+	fork := r.Chain[next].Fork
+	rewritten := lastTimeline(own.History) == confirmed.Timeline && fork <= own.End
+	lacks := r.Chain[next-1].Timeline != confirmed.Timeline || fork < confirmed.LSN || rewritten
 	return lacks && !slices.ContainsFunc(r.Chain[next:], func(b Branch) bool { return b.Forced })
 }
 

@@ -13,7 +13,7 @@ func (n *node) checkConfirmed(v cluster.View, ev cluster.Event, effects []cluste
 		n.w.fail("%s would yield to its own cluster in epoch %d", n.id, v.ClusterState.Epoch)
 	}
 	if x, seen := ev.(cluster.PostgresSeen); seen && v.Open && !x.Postgres.AtLeast {
-		if len(n.w.truth.liars) == 0 && cluster.WentBack(*confirmed, x.Postgres) && v.ClusterState.GoesOnWithout(*confirmed) {
+		if len(n.w.truth.liars) == 0 && cluster.WentBack(*confirmed, x.Postgres) && v.ClusterState.GoesOnWithout(*confirmed, x.Postgres) {
 			n.w.fail("%s accepts writes without %d of timeline %d, which it had seen confirmed", n.id, confirmed.LSN, confirmed.Timeline)
 		}
 		if s, ok := v.ClusterState.Confirmed(x.Postgres); ok {

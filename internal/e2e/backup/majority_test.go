@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -221,4 +222,63 @@ func TestAllDataDirectoriesReverted(t *testing.T) {
 	c.awaitAlarm("data-went-back", true)
 	c.must(os.Remove(filepath.Join(primary.StateDir(), "data-went-back")))
 	c.awaitAlarm("data-went-back", false)
+}
+
+// The reverted primary fills the lost positions with new WAL, and is replaced before it admits clients.
+func TestRevertedPrimaryIsReplacedWhileStarting(t *testing.T) {
+	var image clustertest.Image
+	c := newMajority(t, false, func(c imaged) { image = c.Snapshot() })
+	primary, standbys := c.Primary(), c.Standbys()
+	lostEnd := primary.Exec("postgres", "SELECT pg_current_wal_lsn()")
+	c.kill(c.Nodes...)
+	for _, n := range c.Nodes {
+		n.Revert(image, n.DataDir())
+	}
+	c.freezeAgentsAtPostgresStart(primary, standbys)
+	// This fails only if an election came first. The alarm is due in that case too.
+	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		if _, err := primary.Query("postgres", "SELECT pg_logical_emit_message(true, 'test', repeat('x', 10000))"); err == nil {
+			break
+		}
+	}
+	for _, n := range standbys {
+		n.SignalAgent(syscall.SIGCONT)
+	}
+	c.Eventually("another primary", func() error {
+		if s, err := standbys[0].Status(); err != nil || !s.Open || s.Primary == primary.Name {
+			return fmt.Errorf("the primary is %q: %v", s.Primary, err)
+		}
+		return nil
+	})
+	history, _ := os.ReadFile(filepath.Join(standbys[0].DataDir(), "pg_wal", "00000002.history"))
+	t.Logf("the lost WAL ended at %s; the new history is %s", lostEnd, history)
+	primary.SignalAgent(syscall.SIGCONT)
+	c.awaitAlarm("data-went-back", true)
+}
+
+// freezeAgentsAtPostgresStart starts the agents, and suspends each as soon as it has started its Postgres.
+func (c majority) freezeAgentsAtPostgresStart(primary *clustertest.Node, standbys []*clustertest.Node) {
+	pidFile := func(n *clustertest.Node) string {
+		text, _ := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid"))
+		return string(text)
+	}
+	stale := map[*clustertest.Node]string{}
+	for _, n := range c.Nodes {
+		stale[n] = pidFile(n)
+	}
+	c.boot(primary)
+	for _, n := range standbys {
+		n.Start()
+	}
+	for deadline := time.Now().Add(20 * time.Second); len(stale) > 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		for n, old := range stale {
+			if now := pidFile(n); now != "" && now != old {
+				n.SignalAgent(syscall.SIGSTOP)
+				delete(stale, n)
+			}
+		}
+	}
+	if _, missed := stale[primary]; missed {
+		primary.SignalAgent(syscall.SIGSTOP)
+	}
 }

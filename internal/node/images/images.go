@@ -106,7 +106,7 @@ func (w *Watcher) yieldIfClusterReverted(v observe.Snapshot, promise cluster.Epo
 
 // reportLoss raises the alarm if the cluster lacks the commits between end and confirmed.
 func (w *Watcher) reportLoss(state cluster.ClusterState, confirmed cluster.Sighting, end cluster.LSN) {
-	if state.GoesOnWithout(confirmed) {
+	if state.GoesOnWithout(confirmed, w.obs.OwnWAL()) {
 		w.wentBack.Raise(fmt.Sprintf("acknowledged commits from %s to at least %s on timeline %d are lost: the data directories came back from older images. "+
 			"Only the archive or a newer image can have them; see docs/cluster/images.md. %s", end.Text(), confirmed.LSN.Text(), confirmed.Timeline, w.wentBack.HowToEnd()))
 	}

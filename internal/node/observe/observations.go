@@ -46,6 +46,7 @@ type Observations struct {
 	alarms     map[string]string       // raised by the core
 	cleared    map[string]time.Time    // alarms that are over but still shown
 	streamed   map[cluster.NodeID]bool // seen at either end of a WAL stream
+	ownWAL     *cluster.Postgres       // see OwnWAL
 	journal    journal
 	planLog    faults.PlanLog
 	failedID   uint64 // the effect of latest.Failed
@@ -174,6 +175,23 @@ func (o *Observations) RecordEffect(e cluster.Effect) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.journal.recordEffect(e, time.Now())
+	switch e.(type) {
+	case cluster.Follow, cluster.Rewind, cluster.Reclone, cluster.Promote:
+		if pg := o.latest.Postgres; o.ownWAL == nil {
+			o.ownWAL = &pg
+		}
+	}
+}
+
+// OwnWAL returns the data directory as it was before this agent first took WAL from another member
+// or began a timeline. It returns the zero value until then.
+func (o *Observations) OwnWAL() cluster.Postgres {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.ownWAL == nil {
+		return cluster.Postgres{}
+	}
+	return *o.ownWAL
 }
 
 // quickFailure is how soon a first rebuild may fail without being reported: its source may be starting.
