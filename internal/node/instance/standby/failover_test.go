@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -142,7 +143,7 @@ func TestSlotOfAFollower(t *testing.T) {
 	if b.End != c.End {
 		t.Fatalf("they end at %s and %s of an idle primary", wal.Text(b.End), wal.Text(c.End))
 	}
-	p.Do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 400, Fork: b.End} })
+	p.Do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 1500, Fork: b.End} })
 	at := time.Now()
 	p.Follow("c", "b", 2)
 	t.Logf("streams after %v", instancetest.Ms(time.Since(at)))
@@ -150,7 +151,9 @@ func TestSlotOfAFollower(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if vain := strings.Count(string(log), `START_REPLICATION SLOT "`+pgname.Slot(p.Member("c"))+`" PHYSICAL`); vain > 0 {
+	// Only the agent says PHYSICAL. It may also find the slot in use, if the walreceiver asks at the same time.
+	refused := regexp.MustCompile(`does not exist\n.*START_REPLICATION SLOT "` + pgname.Slot(p.Member("c")) + `" PHYSICAL`)
+	if vain := len(refused.FindAll(log, -1)); vain > 0 {
 		t.Errorf("the agent took a stream for granted that had no slot, %d times", vain)
 	}
 }
