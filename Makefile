@@ -77,7 +77,7 @@ demo: deps-debian build ## compare three setups through a power cut (about 3 min
 override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28 schemas)
 export OPTIONAL
 
-test: deps-test build lint docs-check ## lint and the default suite (10 to 15 minutes on two cores)
+test: deps-test build lint docs-check ## lint and the default suite (10 to 25 minutes on two cores)
 	@scripts/test
 
 .PHONY: race test-status deps-long

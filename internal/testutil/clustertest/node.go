@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -82,13 +83,19 @@ func (n *Node) Start(wrapper ...string) {
 	wrapper = slices.Concat(n.Wrapper, wrapper, []string{n.Binary, "node", "--config", n.ConfigFile()})
 	cmd := exec.CommandContext(context.Background(), wrapper[0], wrapper[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = log, log, "/", append(os.Environ(), n.Env...)
-	n.c.must(cmd.Start())
-	done := make(chan struct{})
-	n.agent, n.done = cmd, done
+	// An agent has its own session, as a service does. Where the kernel schedules by session, it would
+	// otherwise raise its priority at the expense of the tests alone, and starve them.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGINT}
+	started, done := make(chan error), make(chan struct{})
 	go func() {
+		runtime.LockOSThread() // the signal is sent when this thread ends
+		defer runtime.UnlockOSThread()
+		started <- cmd.Start()
 		_ = cmd.Wait()
 		close(done)
 	}()
+	n.c.must(<-started)
+	n.agent, n.done = cmd, done
 }
 
 // Running reports whether the agent runs.
