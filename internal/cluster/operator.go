@@ -57,7 +57,7 @@ func (m *machine) orderStep() {
 		text = "schedule a rebuild of this standby"
 	}
 	if m.propose(propAdmin, next, text) {
-		m.prop.cmd = c.ID
+		m.prop.cmd = c
 	}
 }
 
@@ -168,11 +168,17 @@ func (m *machine) neededForK(id NodeID) bool {
 	return len(rest) < len(m.cluster.S) && len(rest) < m.cluster.K
 }
 
-func (m *machine) adminProposed(id uint64, o Outcome) {
+// adminProposed answers a command. One that met a newer cluster state is decided again on that state.
+func (m *machine) adminProposed(done pending, o Outcome) {
+	id := done.cmd.ID
 	switch o {
 	case Committed:
 		m.answer(id, true, "done")
 	case Conflict:
+		if id != 0 && m.cluster.Version > done.p.Expect {
+			m.orders = slices.Concat([]Command{done.cmd}, m.orders)
+			return
+		}
 		m.answer(id, false, "the cluster state changed concurrently: check `holdfast status` and try again")
 	case Unknown:
 		if id != 0 {

@@ -128,7 +128,7 @@ type pending struct {
 	kind propKind
 	at   time.Duration
 	p    Proposal
-	cmd  uint64
+	cmd  Command // a person's, or one without an ID
 }
 
 type opKind uint8

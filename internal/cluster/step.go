@@ -241,7 +241,7 @@ func (m *machine) proposeDone(e ProposeDone) {
 	case propBump, propName:
 		m.electProposed(done.kind, e.Outcome)
 	case propAdmin:
-		m.adminProposed(done.cmd, e.Outcome)
+		m.adminProposed(done, e.Outcome)
 	}
 }
 
