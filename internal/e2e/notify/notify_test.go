@@ -150,6 +150,32 @@ func TestRoutineWakesNobody(t *testing.T) {
 	t.Log(texts(messages))
 }
 
+// TestFailoverIsToldAfterAllAgentsRestart: every agent that saw it is gone before it is told.
+func TestFailoverIsToldAfterAllAgentsRestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	old, others := c.Primary(), c.Standbys()
+	old.Kill()
+	s := c.Await("a failover", func(s api.Status) bool { return s.Open && s.Primary != old.Name })
+	old.Start()
+	restartAgents := func() {
+		for _, n := range others {
+			n.StopAgent()
+			n.Start()
+			c.AwaitHealthy()
+		}
+	}
+	restartAgents()
+	event := fmt.Sprintf("event primary-changed/%d/%s", s.Epoch, s.Primary)
+	c.awaitEvent(event)
+	restartAgents()
+	messages := c.settled()
+	if events, _ := c.received(); slices.Contains(events[slices.Index(events, event)+1:], event) {
+		t.Errorf("it was told twice:\n%s", texts(messages))
+	}
+}
+
 // TestRemovingThePrimaryIsPlanned: the member that was asked for the switchover is gone before it is told.
 func TestRemovingThePrimaryIsPlanned(t *testing.T) {
 	testenv.SkipUnlessLong(t)

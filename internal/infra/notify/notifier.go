@@ -57,6 +57,7 @@ type Notifier struct {
 
 	mu       sync.Mutex
 	settings Settings
+	since    time.Time
 	tracker  *tracker
 	failures map[Receiver]Failure
 	sending  map[Receiver]bool
@@ -90,6 +91,7 @@ func New(o Options, s Settings) *Notifier {
 		for _, f := range x.Failures {
 			n.failures[f.Receiver] = f
 		}
+		n.settings = s // it was notifying before this start
 	}
 	n.Configure(s)
 	return n
@@ -106,10 +108,21 @@ func signal(c chan struct{}) {
 func (n *Notifier) Configure(s Settings) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if s.Enabled() && !n.settings.Enabled() {
+		n.since = time.Now()
+		signal(n.changed)
+	}
 	n.settings, n.tracker.repeat = s, s.repeat()
 	maps.DeleteFunc(n.failures, func(to Receiver, _ Failure) bool { return !slices.Contains(s.Receivers(), to) })
 	n.reportFailures()
 	signal(n.configured)
+}
+
+// Since returns when notifications were turned on, or the zero time if that was before a restart.
+func (n *Notifier) Since() time.Time {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.since
 }
 
 // Report returns what the other hosts and status need. It does no I/O.

@@ -331,3 +331,20 @@ func TestNotifier(t *testing.T) {
 		t.Error("a new receiver has inherited the failure")
 	}
 }
+
+// Events from before notifications were turned on are old news, but those from before a restart may be untold.
+func TestSince(t *testing.T) {
+	on, o := Settings{Command: []string{"/bin/true"}}, Options{File: t.TempDir() + "/saved", OnFailure: func(string) {}, Log: slog.New(slog.DiscardHandler)}
+	n, before := New(o, Settings{}), time.Now()
+	n.Configure(on)
+	since := n.Since()
+	if n.Configure(on); since.Before(before) || !n.Since().Equal(since) {
+		t.Errorf("turned on after %v, it gives %v and then %v", before, since, n.Since())
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	go n.save(ctx)
+	if wait.Until(ctx, time.Millisecond, func() bool { return New(o, on).Since().IsZero() }) != nil {
+		t.Error("a restart skips earlier events")
+	}
+}

@@ -30,7 +30,6 @@ type Notifications struct {
 	status   *Reporter
 	notifier *notify.Notifier
 
-	enabledAt atomic.Pointer[time.Time] // nil while notifications are off
 	scrapedAt atomic.Int64
 	wasOpen   atomic.Bool
 }
@@ -39,7 +38,6 @@ func newNotifications(p *process.Process, status *Reporter) *Notifications {
 	n := &Notifications{proc: p, status: status}
 	n.notifier = notify.New(notify.Options{Subject: p.Config.Cluster, Host: p.Config.Node, File: filepath.Join(p.Config.State, "notifications.json"),
 		Observe: n.observe, OnFailure: func(text string) { p.Alarms.Set(alarmNotifyFailing, text) }, Log: p.Log}, p.Config.Notify)
-	n.Configure(p.Config.Notify)
 	return n
 }
 
@@ -47,23 +45,12 @@ func newNotifications(p *process.Process, status *Reporter) *Notifications {
 func (n *Notifications) Run(ctx context.Context) { n.notifier.Run(ctx) }
 
 // Configure applies the notify section of node.yaml.
-func (n *Notifications) Configure(s notify.Settings) {
-	n.notifier.Configure(s)
-	if s.Enabled() {
-		n.enabledAt.CompareAndSwap(nil, new(time.Now()))
-	} else {
-		n.enabledAt.Store(nil)
-	}
-}
+func (n *Notifications) Configure(s notify.Settings) { n.notifier.Configure(s) }
 
 func (n *Notifications) observe(ctx context.Context) notify.Observation {
-	since := time.Now()
-	if t := n.enabledAt.Load(); t != nil {
-		since = *t
-	}
 	s, answers := n.status.assemble(ctx, Request{Routine: true})
 	n.wasOpen.CompareAndSwap(false, s.Open)
-	return faults.Observe(s, answers, faults.Past{Since: since, WasOpen: n.wasOpen.Load()}, time.Now())
+	return faults.Observe(s, answers, faults.Past{Since: n.notifier.Since(), WasOpen: n.wasOpen.Load()}, time.Now())
 }
 
 func (n *Notifications) describe(l *api.Local) {
