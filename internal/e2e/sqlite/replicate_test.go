@@ -76,13 +76,16 @@ func TestS3Access(t *testing.T) {
 func TestLockedDatabase(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host().insert("a")
-	for _, lock := range []string{"BEGIN EXCLUSIVE", "PRAGMA journal_mode=WAL; BEGIN IMMEDIATE"} {
+	for _, c := range []struct{ lock, advice string }{
+		{"BEGIN EXCLUSIVE", "end its transaction"},
+		{"PRAGMA journal_mode=WAL; BEGIN IMMEDIATE", fmt.Sprint("end the write transaction of process ", os.Getpid())},
+	} {
 		db := a.open("rw")
 		conn, err := db.Conn(t.Context())
 		a.check(err)
-		_, err = conn.ExecContext(t.Context(), lock)
+		_, err = conn.ExecContext(t.Context(), c.lock)
 		a.check(err)
-		a.once(2, "locked by another process")
+		a.once(2, "locked by another process: "+c.advice)
 		a.check(conn.Close())
 		a.check(db.Close())
 	}

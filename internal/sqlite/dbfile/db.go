@@ -231,10 +231,22 @@ func (d *DB) write(attempt func() error) error {
 	defer d.mu.Unlock()
 	d.liftFence()
 	for deadline := time.Now().Add(busyTimeout); ; time.Sleep(10 * time.Millisecond) {
-		if err := attempt(); !errors.Is(err, ErrLocked) || time.Now().After(deadline) {
+		if err := attempt(); !errors.Is(err, ErrLocked) {
 			return err
+		} else if time.Now().After(deadline) {
+			return d.nameWriter(err)
 		}
 	}
+}
+
+// nameWriter replaces an ErrLocked with one that names the process with the write lock, if that is known.
+func (d *DB) nameWriter(locked error) error {
+	if _, err := d.WAL(); err == nil {
+		if pid := d.Writer().PID; pid > 0 {
+			return fmt.Errorf("%s is %w: end the write transaction of process %d", d.path, ErrLocked, pid)
+		}
+	}
+	return locked
 }
 
 // exec rolls back after an error. The caller holds d.mu.
