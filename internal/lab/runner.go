@@ -316,6 +316,9 @@ func describe(cells []result.Cell) string {
 	case c.Experiment == result.Restore && c.Verdict == result.Held:
 		text += fmt.Sprintf(", backup %s, restore %s", result.Duration(c.Metrics["backup_ms"]), result.Duration(c.Metrics["restore_ms"]))
 	case c.Fault != "":
+		if c.Verdict == result.Held && c.Metrics["lost"] > 0 {
+			text = "lossy" // as in the report
+		}
 		text += fmt.Sprintf(", %.0f acknowledged, %.0f lost", c.Metrics["acked"], c.Metrics["lost"])
 		if ms, ok := c.Metrics["lost_ms"]; ok && c.Experiment == result.SiteLoss {
 			text += " (the last " + result.Duration(ms) + ")"

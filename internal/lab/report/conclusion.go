@@ -236,7 +236,10 @@ func (h *headline) notes() []string {
 
 // lagNote discloses which setups had replication cut before their faults.
 func (h *headline) lagNote() string {
-	names := map[string][]string{}
+	names, blocked := map[string][]string{}, "Time that commits were blocked by this counts as downtime."
+	if !slices.ContainsFunc(h.Rows, func(r headlineRow) bool { return r.timed != nil && lagOf(r.timed.Params) > 0 }) {
+		blocked = "Downtime is that of the faults without lag."
+	}
 	for _, r := range h.Rows {
 		if r.faults == nil {
 			continue
@@ -259,7 +262,7 @@ func (h *headline) lagNote() string {
 	for _, when := range sorted(names) {
 		parts = append(parts, when+listed(" for %s", names[when]))
 	}
-	return listed("To model lag, replication was cut %s. Time that commits were blocked by this counts as downtime.", parts)
+	return listed("To model lag, replication was cut %s. "+blocked, parts)
 }
 
 // listed formats items as "a, b and c"; it returns "" if there are none.

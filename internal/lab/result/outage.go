@@ -90,6 +90,10 @@ func (c *Cell) UnderFaults() (ms, silent float64, ok bool) {
 // OutageText says in a few words for how long nothing was acknowledged.
 func (c *Cell) OutageText() string {
 	text := c.outageText()
+	outage, _, _ := c.Outage()
+	if total, open, ok := c.Downtime(); ok && !open && total-outage >= shortOutage {
+		text = fmt.Sprintf("no writes for %s, of which %s came after the fault", Duration(total), Duration(outage))
+	}
 	if ms, silent, ok := c.UnderFaults(); ok && text != "" {
 		text = fmt.Sprintf("during the faults, no writes for up to %s, and in %.0f%% of the seconds; after the last fault, %s", Duration(ms), 100*silent, text)
 	}

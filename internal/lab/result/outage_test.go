@@ -30,6 +30,8 @@ func TestOutage(t *testing.T) {
 		{"an older switchover", result.Cell{Metrics: metrics{"first_ack_ms": 6.1, "longest_gap_ms": 1418.9}}, "no writes for 1.4 s", true},
 		{"an older power cut", result.Cell{Metrics: metrics{"first_ack_ms": 477.8, "longest_gap_ms": 479.4}}, "no writes for 479 ms", false},
 		{"an older full disk", result.Cell{Metrics: metrics{"first_ack_ms": 5.6, "longest_gap_ms": 4484.7}}, "no writes for 4.5 s", true},
+		{"commits blocked by lag", result.Cell{Params: map[string]any{"lag_ms": 1500.0}, Metrics: metrics{"first_ack_ms": 780, "outage_ms": 780, "longest_gap_ms": 2283}},
+			"no writes for 2.3 s, of which 780 ms came after the fault", false},
 		{"an older cut with lag", result.Cell{Metrics: metrics{"first_ack_ms": 300, "longest_gap_ms": 1801}, Events: before(1500)}, "no writes for 301 ms", false},
 		{"an older one that never wrote again", result.Cell{Metrics: metrics{"longest_gap_ms": 65000}}, "writes did not resume within 1 min 5 s", false},
 		{"writes first, and then never again", result.Cell{Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "not_writable": 1}}, "writes did not resume within 1 min 5 s", true},
