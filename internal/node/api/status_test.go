@@ -100,6 +100,10 @@ var troubles = map[string]func(*looked){
 		l.answers[2].Postgres.End = 0x4000000
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
+	"standby-behind-a-firewall": func(l *looked) {
+		l.answers[1].Alarms = map[string]string{"link-blocked": "b cannot connect to the Postgres port of c"}
+		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
+	},
 	"cut-off": func(l *looked) {
 		l.silent(0, errRefused)
 		l.silent(2, errRefused)

@@ -41,6 +41,9 @@ func (m Member) waiting(s *Status) string {
 	case m.CatchUp != nil && m.CatchUp.Blocked != "" && m.Copying == nil && !s.Electing: // each attempt to stream looks like streaming
 		return "cannot get the WAL that it lacks, and will be repaired from the primary if that lasts: " + m.CatchUp.Blocked
 	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
+		if slices.ContainsFunc(s.Members, func(x Member) bool { return x.Alarms["link-blocked"] != "" }) {
+			return "streams, but may not become synchronous while a link is blocked"
+		}
 		return "is catching up and will then become synchronous"
 	case m.State == StateStreaming:
 		return ""
