@@ -119,8 +119,17 @@ func (d *dialer) Dial(ctx context.Context, target string) (driver.Client, error)
 	if err != nil {
 		return nil, err
 	}
+	return d.connect(ctx, cfg)
+}
+
+func (d *dialer) connect(ctx context.Context, cfg *pgconn.Config) (driver.Client, error) {
 	pc, err := pgconn.ConnectConfig(ctx, cfg)
 	if err != nil {
+		return nil, serverError(err)
+	}
+	// After a slow write, pgconn leaves a read pending, which would take the next reply.
+	if err := pc.SyncConn(ctx); err != nil {
+		_ = pc.Conn().Close()
 		return nil, serverError(err)
 	}
 	h, err := pc.Hijack()

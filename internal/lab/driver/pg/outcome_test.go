@@ -5,7 +5,9 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -150,6 +152,39 @@ func TestScriptedOutcomes(t *testing.T) {
 				t.Errorf("the second write: %v %q", r.Outcome, r.Code)
 			}
 		})
+	}
+}
+
+// stalledConn is that of a client which loses the CPU just after its first write.
+type stalledConn struct {
+	net.Conn
+	once sync.Once
+}
+
+func (c *stalledConn) Write(p []byte) (int, error) {
+	defer c.once.Do(func() { time.Sleep(200 * time.Millisecond) })
+	return c.Conn.Write(p)
+}
+
+func TestStallDuringTheLogin(t *testing.T) {
+	f := newFake(t, nil)
+	d := newDialer(testConfig(f.target()))
+	cfg, err := d.config(f.target())
+	if err != nil {
+		t.Fatal(err)
+	}
+	dial := cfg.DialFunc
+	cfg.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := dial(ctx, network, address)
+		return &stalledConn{Conn: c}, err
+	}
+	c, err := d.connect(within(t, patience), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Probe(within(t, patience)); err != nil {
+		t.Errorf("the first query: %v", err)
 	}
 }
 
