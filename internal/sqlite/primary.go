@@ -73,6 +73,7 @@ type tenure struct {
 	ready func(silence error)
 }
 
+// openPrimary opens the file and saves the role, which must precede the first write: a standby's file must not change.
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	p := &primary{node: n, database: n.database, lease: newLease(n.clock)}
 	p.replaceEpoch = p.changeEpoch
@@ -80,11 +81,7 @@ func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
 	}
-	// The role comes first: a standby's file must not change.
-	if err = n.dir.save(state{Role: rolePrimary, Closing: n.dir.Closing}); err == nil {
-		err = p.writer.prepareWrites()
-	}
-	if err != nil {
+	if err := n.dir.save(state{Role: rolePrimary, Closing: n.dir.Closing}); err != nil {
 		p.writer.close()
 		return nil, err
 	}

@@ -166,6 +166,9 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 		return err
 	}
 	defer p.writer.close()
+	if err := p.writer.prepareWrites(); err != nil {
+		return err
+	}
 	if !result.Lossless { // whatever becomes of the application
 		s.notices.promoted(result)
 	}

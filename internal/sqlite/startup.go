@@ -145,12 +145,21 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return err
 	}
 	defer p.writer.close()
+	// A console's transaction may outlast a restart. The epoch can resume beside it, but a new one needs the write lock.
+	// So does a file that was complete, or a copy made during the stop would have the same revision.
+	unwritable := p.writer.prepareWrites()
+	if mayResume := errors.Is(unwritable, dbfile.ErrLocked) && !e.beat.Complete; unwritable != nil && !mayResume {
+		return unwritable
+	}
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
 	// A delayed heartbeat of the last run must not understate how long the application may run.
 	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
 	if resumable && sameTerms && p.writer.pinWAL(c, latest.TXID, func() {}) {
 		n.replica.ContinueAfter(c.Number, e.beat)
 		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat, exits: e.beat.Exits})
+	}
+	if unwritable != nil {
+		return unwritable
 	}
 	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e); err != nil {
 		return err

@@ -26,7 +26,7 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 		wal, err := p.db.WAL()
 		return err == nil && last >= txid && wal.Includes(dbfile.PositionOf(staged))
 	}
-	pinned := continuous() && p.db.Mark(e.Database, e.Number) == nil && p.db.Pin() == nil
+	pinned := continuous() && p.db.Retain(e.Database, e.Number) == nil
 	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {
 		p.pinnedAt = last
 		return true

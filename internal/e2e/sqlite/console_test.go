@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -64,6 +65,29 @@ func TestDeployWithAnOpenConsole(t *testing.T) {
 			if rows, err := read.CombinedOutput(); !strings.Contains(string(rows), "before") {
 				t.Errorf("the kept file gives %q: %v", rows, err)
 			}
+		})
+	}
+}
+
+// The application can still read while a console has the write lock, so a restart must not keep it down.
+func TestRestartDuringAConsolesTransaction(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for end, want := range map[string]string{"COMMIT": "a before open after ", "ROLLBACK": "a before after "} {
+		t.Run(end, func(t *testing.T) {
+			a := onDirectory(t).host().insert("a").replicate("--exec", "sleep 100").healthy()
+			console := a.console()
+			_, err := console.db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('open')")
+			a.check(err)
+			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+			a.exits(130, "end the write transaction of process")
+
+			a.replicate("--exec", "sleep 100").logged("application started")
+			a.announces("write_locked", "has held the write lock")
+			_, err = console.db.ExecContext(t.Context(), end+"; PRAGMA wal_checkpoint")
+			a.check(err)
+			a.check(console.db.Close())
+			a.insert("after").healthy().stop()
+			a.restored().has(want)
 		})
 	}
 }

@@ -267,6 +267,30 @@ func (d *DB) Pin() error {
 	return explain(d.path, err)
 }
 
+// Retain marks the file and keeps SQLite from reusing the WAL until Unpin. While another process has the
+// write lock, it leaves out the Mark if the file has that epoch already, and the pin holds without one.
+func (d *DB) Retain(database string, epoch uint64) error {
+	marked := d.Mark(database, epoch)
+	if marked == nil {
+		return d.Pin()
+	}
+	if !errors.Is(marked, ErrLocked) {
+		return marked
+	}
+	if err := d.Pin(); err != nil {
+		return err
+	}
+	m, err := d.Marker()
+	if err != nil || m.Database != database || m.Epoch != epoch || !d.awaitsCheckpoint() {
+		d.Unpin()
+		return marked
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.marked.Database, d.marked.Epoch = database, epoch
+	return nil
+}
+
 // Unpin ends the transaction of Pin, if any.
 func (d *DB) Unpin() {
 	d.mu.Lock()

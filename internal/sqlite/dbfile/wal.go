@@ -48,6 +48,19 @@ func (d *DB) WAL() (p WALPosition, err error) {
 	return WALPosition{binary.BigEndian.Uint64(header[32:]), int64(binary.NativeEndian.Uint32(header[16:]))}, nil
 }
 
+// awaitsCheckpoint reports whether the WAL has frames that are not in the database file.
+// SQLite cannot reuse such a WAL before every current reader has ended.
+func (d *DB) awaitsCheckpoint() bool {
+	end, err := d.WAL()
+	if err != nil {
+		return false
+	}
+	d.watchMu.Lock()
+	defer d.watchMu.Unlock()
+	state, _ := d.checkpointState()
+	return state.salt == end.Salt && int64(state.backfill) < end.Frames
+}
+
 // indexHeader is the start of the WAL index, which has two copies of it.
 type indexHeader [indexHeaderSize]byte
 
