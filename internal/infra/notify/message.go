@@ -95,7 +95,7 @@ func (m message) body(quote func(string) string) string {
 			b.WriteString("This began at " + since + ", and ended before it could be reported:\n")
 		case n.State == Resolved:
 			b.WriteString("This has ended:\n")
-		case n.Worse:
+		case n.Worse && n.Repeated:
 			b.WriteString("This still lasts, and has become worse:\n")
 		case n.Changed:
 			b.WriteString("This still lasts, and has changed:\n")

@@ -127,6 +127,7 @@ type episode struct {
 	first, last time.Time // sightings
 	lasted      time.Time // when it may last have been there
 	doubted     time.Time // likewise, or a part of its incident
+	absentAt    time.Time // when it was last known not to be there
 	sightings   int
 	severeSince time.Time // when its severity last rose
 	gistSince   time.Time
@@ -197,6 +198,9 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		if !e.Event && (slices.Contains(o.Silent, e.Source) || o.Only != "" && e.Source != o.Only || slices.Contains(elsewhere, key)) {
 			e.lasted, e.doubted = now, now
 		}
+		if e.lasted.Before(now) {
+			e.absentAt = now
+		}
 	}
 	t.link()
 	for key, e := range t.episodes {
@@ -247,7 +251,10 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 	case r.Firing:
 		n.Worse = ripe && e.Severity.rank() > r.Fault.Severity.rank()
 		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
-		n.Repeated = !relapse
+		followsPlan := r.Fault.Planned != "" && e.Planned == "" && e.absentAt.After(r.at) // whose end was too brief to be told
+		if n.Repeated = !relapse && !followsPlan; followsPlan {
+			n.Since = e.severeSince
+		}
 		due = n.Worse || relapse || t.now.Sub(r.at) >= t.repeat
 		n.Changed = !due && e.Planned == "" && r.Changes < maxChanges && t.now.Sub(r.at) >= changeQuiet && t.now.Sub(e.gistSince) >= 2*endQuiet && e.gist() != r.Fault.gist()
 		return n, e.last.Equal(t.now) && (due || n.Changed)
