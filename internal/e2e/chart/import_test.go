@@ -52,13 +52,18 @@ func TestImportFromCloudNativePG(t *testing.T) {
 
 	primary := r.healthy(3)
 	t.Log(r.kubectl("exec", r.name+"-1", "--", "env", "PGPASSWORD="+password, "holdfast", "import", "start", "postgres://owner@"+service+"/shop?sslmode=require"))
-	r.eventually("readiness", func() error {
-		out, err := r.try("exec", r.name+"-1", "--", "holdfast", "import", "status", "--json")
-		if err == nil && !strings.Contains(out, `"ready": true`) {
-			err = errors.New(out)
-		}
-		return err
-	})
+	awaitStatus := func(text string) {
+		r.eventually(text, func() error {
+			out, err := r.try("exec", r.name+"-1", "--", "holdfast", "import", "status", "--json")
+			if err == nil && !strings.Contains(out, text) {
+				err = errors.New(out)
+			}
+			return err
+		})
+	}
+	awaitStatus("role app existed in this cluster") // both the operator and the chart create it
+	r.kubectl("exec", primary, "--", "psql", "-U", "holdfast", "-d", "postgres", "-c", "ALTER ROLE app PASSWORD '"+r.secret(r.name+"-app", "password")+"'")
+	awaitStatus(`"ready": true`)
 	load.awaitWrites()
 	t.Log(r.holdfast(r.name+"-1", "import", "cutover", "--yes"))
 

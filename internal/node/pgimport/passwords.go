@@ -56,7 +56,8 @@ func (r *Report) judgePasswords(s roleSets, st state, readable bool) {
 	for _, name := range s.doubtfulPasswords(st.Spec, readable) {
 		if have := s.onTarget[name]; !have.usablePassword() || have.salt() == st.KeptSalts[name] {
 			r.refuse("role "+name+" existed in this cluster, and may not have the password that it has on the source",
-				`on the primary, run \password `+pretty(ident(name))+" in psql, and enter the password that the application will use; it applies to all databases here")
+				`on the primary, run \password `+pretty(ident(name))+" in psql, and enter the password that the application will use; it applies to all databases here. "+
+					"If the Helm chart has a Secret for this role, put the same password there, or a failover resets it")
 		}
 	}
 }
