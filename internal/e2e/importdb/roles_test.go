@@ -125,7 +125,7 @@ func TestApplicationKeepsWorking(t *testing.T) {
 	s.await("the password to block", func(s pgimport.Status) bool {
 		return !s.Ready && strings.Contains(strings.Join(s.Blockers, ""), `\password app`)
 	})
-	s.expect(4, cutover, "role app has this cluster's own password")
+	s.expect(4, cutover, "role app existed in this cluster")
 	here("ALTER ROLE app PASSWORD '" + ownerPassword + "'")
 	s.awaitReady()
 	s.onSource("UPDATE fits SET c = 1 WHERE a > 395000")

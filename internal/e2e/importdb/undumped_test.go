@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -58,7 +59,14 @@ func TestBeyondTheDump(t *testing.T) {
 	s.source.admin("postgres", "CREATE DATABASE latin OWNER app ENCODING 'LATIN1' TEMPLATE template0", "GRANT postgres TO holdfast_import")
 	s.source.admin("latin", "SET client_encoding = UTF8", `CREATE SCHEMA "Größe" AUTHORIZATION app; ALTER ROLE app IN DATABASE latin SET search_path = "Größe";
 		ALTER DATABASE latin SET app.greeting = 'grüß'; ALTER ROLE app SET app.drink = 'café'`)
-	s.begin("--offline")
+	s.expect(0, s.start("--offline"))
+	s.await("the passwords to block", func(s pgimport.Status) bool { // only now can the import see that these roles have one
+		return strings.Contains(strings.Join(s.Blockers, ""), `\password writer`)
+	})
+	for _, role := range []string{"app", "owner", "writer"} {
+		s.Primary().Exec("postgres", "ALTER ROLE "+role+" PASSWORD '"+ownerPassword+"'")
+	}
+	s.awaitReady()
 	s.finish()
 	s.require("in LATIN1", s.onTarget("SET client_encoding = UTF8",
 		"SELECT concat_ws(' ', current_schema, current_setting('app.greeting'), current_setting('app.drink'), current_setting('app.unnamed'))"), "Größe grüß café x")
