@@ -15,6 +15,7 @@ type evidence struct {
 	node     string
 	force    bool
 	empty    bool // the file has no tables of its own
+	locked   bool // another process has the write lock
 }
 
 type verdict int

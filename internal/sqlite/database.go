@@ -139,6 +139,7 @@ func (d *database) inspect(ctx context.Context, e *evidence) error {
 	e.marker, err = db.Marker()
 	e.empty = db.Empty()
 	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	e.locked = db.Writer().Open
 	return err
 }
 

@@ -264,6 +264,9 @@ func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog 
 	}
 	v := admit(e)
 	if v == admitted || e.marker.Database == e.current.Database && e.marker.Epoch > entry.Stream { // its next stream had begun
+		if e.locked {
+			return d.awaitWriter(ctx, entry.Stream)
+		}
 		return nil
 	}
 	p, err := d.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
@@ -274,6 +277,20 @@ func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog 
 		return classified{err, errStale}
 	}
 	return err
+}
+
+// awaitWriter fails if a lasting transaction would keep a stream from resuming. That must show before
+// the primary announces itself, or each failed start would look like a sign of life.
+func (d *database) awaitWriter(ctx context.Context, stream uint64) error {
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if wal, err := db.WAL(); err == nil && wal.Includes(dbfile.PositionOf(d.lastStaged(stream))) && db.AwaitsCheckpoint() {
+		return nil
+	}
+	return db.PrepareWrites()
 }
 
 // restoreEntry restores one database of a directory to a temporary file, and passes that to use.

@@ -104,6 +104,9 @@ func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: newSignal(),
 		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(), hostsNow: newSignal(),
 	}
+	if txid > 0 { // without a new commit, no upload would say how much of the WAL is in the bucket
+		m.tracker.confirm(p.resumedAt)
+	}
 	m.auditor.Inspect, m.files = m.inspect, newFileSet(m)
 	m.connection, m.disconnect = context.WithCancel(context.Background())
 	return m

@@ -57,8 +57,9 @@ type primary struct {
 	repaired      time.Time
 	repairPause   time.Duration
 
-	pinMu    sync.Mutex
-	pinnedAt uint64 // Litestream's last local TXID when the WAL was pinned; 0 without a pin
+	pinMu     sync.Mutex
+	pinnedAt  uint64             // Litestream's last local TXID when the WAL was pinned; 0 without a pin
+	resumedAt dbfile.WALPosition // of the last upload before the pin, if known
 }
 
 // tenure says how a run of the primary begins.

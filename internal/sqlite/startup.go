@@ -146,9 +146,8 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 	}
 	defer p.writer.close()
 	// A console's transaction may outlast a restart. The epoch can resume beside it, but a new one needs the write lock.
-	// So does a file that was complete, or a copy made during the stop would have the same revision.
 	unwritable := p.writer.prepareWrites()
-	if mayResume := errors.Is(unwritable, dbfile.ErrLocked) && !e.beat.Complete; unwritable != nil && !mayResume {
+	if unwritable != nil && !errors.Is(unwritable, dbfile.ErrLocked) {
 		return unwritable
 	}
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number

@@ -20,15 +20,18 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 	p.pinMu.Lock()
 	defer p.pinMu.Unlock()
 	var last uint64
+	var end dbfile.WALPosition
 	continuous := func() bool {
 		staged := p.lastStaged(e.Number)
-		last = uint64(staged.MaxTXID)
+		last, end = uint64(staged.MaxTXID), dbfile.PositionOf(staged)
 		wal, err := p.db.WAL()
-		return err == nil && last >= txid && wal.Includes(dbfile.PositionOf(staged))
+		return err == nil && last >= txid && wal.Includes(end)
 	}
 	pinned := continuous() && p.db.Retain(e.Database, e.Number) == nil
 	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {
-		p.pinnedAt = last
+		if p.pinnedAt = last; last == txid {
+			p.resumedAt = end
+		}
 		return true
 	}
 	p.pinnedAt = 0

@@ -69,25 +69,64 @@ func TestDeployWithAnOpenConsole(t *testing.T) {
 	}
 }
 
+// interruptedHost returns a host that was stopped while a console had the write lock.
+func interruptedHost(t *testing.T, layout string) (a *host, c console, start func() *host) {
+	a = onDirectory(t).host().insert("a")
+	path := a.db
+	if layout == "directory" {
+		path = filepath.Dir(a.db)
+	}
+	start = func() *host { return a.start("replicate", path, a.url, "--exec", "sleep 100") }
+	c = start().healthy().console()
+	a.await("the upload", func() bool { return a.status().Lag == 0 })
+	_, err := c.db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('open')")
+	a.check(err)
+	a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+	a.exits(130, "end the write transaction of process")
+	return a, c, start
+}
+
 // The application can still read while a console has the write lock, so a restart must not keep it down.
 func TestRestartDuringAConsolesTransaction(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	for end, want := range map[string]string{"COMMIT": "a before open after ", "ROLLBACK": "a before after "} {
-		t.Run(end, func(t *testing.T) {
-			a := onDirectory(t).host().insert("a").replicate("--exec", "sleep 100").healthy()
-			console := a.console()
-			_, err := console.db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('open')")
-			a.check(err)
-			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
-			a.exits(130, "end the write transaction of process")
-
-			a.replicate("--exec", "sleep 100").logged("application started")
+	for _, c := range []struct{ layout, end, want string }{
+		{"file", "COMMIT", "a before open after "},
+		{"file", "ROLLBACK", "a before after "},
+		{"directory", "COMMIT", "a before open after "},
+	} {
+		t.Run(c.layout+"/"+c.end, func(t *testing.T) {
+			a, console, start := interruptedHost(t, c.layout)
+			start().logged("application started")
 			a.announces("write_locked", "has held the write lock")
-			_, err = console.db.ExecContext(t.Context(), end+"; PRAGMA wal_checkpoint")
+			if status := a.status(); len(status.Alarms) != 1 || status.Epoch != 1 {
+				t.Errorf("want only write_locked in epoch 1: %+v", status)
+			}
+			_, err := console.db.ExecContext(t.Context(), c.end+"; PRAGMA wal_checkpoint")
 			a.check(err)
 			a.check(console.db.Close())
 			a.insert("after").healthy().stop()
-			a.restored().has(want)
+			if c.layout == "directory" {
+				a.restoredDirectory().has(c.want)
+			} else {
+				a.restored().has(c.want)
+			}
+		})
+	}
+}
+
+// After a checkpoint, the transaction may reuse the WAL. A start must then fail before it looks alive.
+func TestStartThatNeedsTheWriteLock(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, layout := range []string{"file", "directory"} {
+		t.Run(layout, func(t *testing.T) {
+			a, console, start := interruptedHost(t, layout)
+			_, err := console.db.ExecContext(t.Context(), "COMMIT; PRAGMA wal_checkpoint(TRUNCATE); BEGIN IMMEDIATE")
+			a.check(err)
+			if start().exits(2, "end the write transaction of process"); strings.Contains(a.output(), "replicating") {
+				t.Error("the primary announced itself")
+			}
+			a.check(console.db.Close())
+			start().healthy()
 		})
 	}
 }

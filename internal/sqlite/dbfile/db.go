@@ -281,7 +281,7 @@ func (d *DB) Retain(database string, epoch uint64) error {
 		return err
 	}
 	m, err := d.Marker()
-	if err != nil || m.Database != database || m.Epoch != epoch || !d.awaitsCheckpoint() {
+	if err != nil || m.Database != database || m.Epoch != epoch || !d.AwaitsCheckpoint() {
 		d.Unpin()
 		return marked
 	}

@@ -48,9 +48,9 @@ func (d *DB) WAL() (p WALPosition, err error) {
 	return WALPosition{binary.BigEndian.Uint64(header[32:]), int64(binary.NativeEndian.Uint32(header[16:]))}, nil
 }
 
-// awaitsCheckpoint reports whether the WAL has frames that are not in the database file.
+// AwaitsCheckpoint reports whether the WAL has frames that are not in the database file.
 // SQLite cannot reuse such a WAL before every current reader has ended.
-func (d *DB) awaitsCheckpoint() bool {
+func (d *DB) AwaitsCheckpoint() bool {
 	end, err := d.WAL()
 	if err != nil {
 		return false
