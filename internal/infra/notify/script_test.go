@@ -76,6 +76,13 @@ func (s *scene) do(t *testing.T, line string) string {
 		m.handingOver = true
 	case "close", "open":
 		s.closed = command == "close"
+	case "cluster-stop", "cluster-start":
+		s.closed = command == "cluster-stop"
+		for i, name := range names {
+			s.state.Nodes[i].Fenced, s.members[name].stopped = s.closed, s.closed
+		}
+	case "restart-agents":
+		s.plans = faults.PlanLog{}
 	case "pause":
 		s.state.Paused = true
 	case "upgrade":

@@ -69,8 +69,11 @@ func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cl
 	note(v.Restarting, api.PlanRestart, self)
 	note(r.Paused, api.PlanPause, "")
 	note(r.Upgrade.Active(), api.PlanUpgrade, "")
+	// Hosts reboot together while the cluster is stopped, so no agent may remember another one's stop.
+	stopped := !r.Upgrade.Active() && !slices.ContainsFunc(r.Nodes, func(n cluster.Node) bool { return !n.Witness && !n.Fenced })
 	for _, n := range r.Nodes {
-		note(heard[n.ID].Draining, api.PlanStop, n.ID)
+		hb, answers := heard[n.ID]
+		note(hb.Draining || stopped && !answers, api.PlanStop, n.ID)
 		note(n.Fenced && !r.Upgrade.Active(), api.PlanFence, n.ID)
 		note(n.Reinit, api.PlanRebuild, n.ID)
 	}
