@@ -50,7 +50,7 @@ func judge(spec Spec, f facts) Report {
 	}
 	r.judgeTarget(spec, f)
 	if f.connectErr != nil {
-		r.refuse(f.connectErr.Error(), "check the connection string, the password and the source's pg_hba.conf; every member must be able to connect")
+		r.refuse(f.connectErr.Error(), "check the connection string, the password, the role's CONNECT privilege and the source's pg_hba.conf; every member must be able to connect")
 		return r
 	}
 	if major := f.source.Version / 10000; major < minSourceMajor {
