@@ -74,7 +74,7 @@ func (n *node) changedSinceStop(ctx context.Context) (path string) {
 		return ""
 	}
 	compare := func(d *database) error {
-		if d.differsFromUpload(ctx) {
+		if d.differsFromUpload(ctx) || d.hasOpenWrite(ctx) {
 			path = d.Path
 		}
 		return nil
@@ -101,6 +101,12 @@ func (d *database) differsFromUpload(ctx context.Context) bool {
 	}
 	p, err := d.replica.Near(ctx, end, time.Time{})
 	return err == nil && errors.Is(d.requireEqual(ctx, p), ErrRefused)
+}
+
+// hasOpenWrite reports whether another program has a write transaction, which may still commit to a file that is set aside.
+func (d *database) hasOpenWrite(ctx context.Context) bool {
+	var e evidence
+	return exists(d.Path) && d.inspect(ctx, &e) == nil && e.locked
 }
 
 // becomeStandby follows the removal of a primary's file. Whatever appears at its path from now on is not the database.

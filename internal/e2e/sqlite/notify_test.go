@@ -364,6 +364,23 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 	r.hears("event primary_changed")
 }
 
+func TestOpenTransactionAfterAHandoverIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	f.replicated()
+	a.stop()
+	f.await("b's promotion", b.isPrimary)
+	migration := a.open("rw")
+	defer func() { _ = migration.Close() }()
+	_, err := migration.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('migrated')")
+	a.check(err)
+	f.launch(a)
+	r.hears("event standby_modified")
+}
+
 func TestWriteAfterAHandoverIsTold(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, files := range map[string][]string{"file": {"app.db"}, "directory": fourFiles[:2]} {
