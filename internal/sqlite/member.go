@@ -59,15 +59,11 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 	if err := removeIfPresent(n.dir.path(stateFile)); err != nil {
 		return nil, err
 	}
-	unwritable := f.writer.prepareWrites()
-	if unwritable != nil && !errors.Is(unwritable, dbfile.ErrLocked) { // a stream can resume beside a transaction
-		return nil, unwritable
-	}
 	stream := streamOf(s.monitor.epoch.Database, name, known.Stream)
 	if known.Epoch == s.monitor.epoch.Number && f.pinWAL(stream, known.TXID, func() {}) {
 		f.dir.removeInspections(stream.Number)
 		err = f.launchStream(newMonitor(f.primary, stream, known.TXID, s.verifiedEarlier(known)))
-	} else if err = unwritable; err == nil {
+	} else if err = f.writer.prepareWrites(); err == nil {
 		err = f.changeStream()
 	}
 	if err == nil {

@@ -357,6 +357,7 @@ func (w simWriter) mark(e *replica.Epoch) {
 func (w simWriter) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
 	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
 	if beforeResume(); continuous {
+		w.change(func() { w.fenced = false }) // as every write does
 		w.mark(e)
 	}
 	return continuous

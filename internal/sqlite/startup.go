@@ -145,11 +145,6 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return err
 	}
 	defer p.writer.close()
-	// A console's transaction may outlast a restart. The epoch can resume beside it, but a new one needs the write lock.
-	unwritable := p.writer.prepareWrites()
-	if unwritable != nil && !errors.Is(unwritable, dbfile.ErrLocked) {
-		return unwritable
-	}
 	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
 	// A delayed heartbeat of the last run must not understate how long the application may run.
 	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
@@ -157,8 +152,8 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		n.replica.ContinueAfter(c.Number, e.beat)
 		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat, exits: e.beat.Exits})
 	}
-	if unwritable != nil {
-		return unwritable
+	if err := p.writer.prepareWrites(); err != nil { // an epoch can resume beside a console's transaction, but not begin
+		return err
 	}
 	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e); err != nil {
 		return err

@@ -270,25 +270,39 @@ func (d *DB) Pin() error {
 // Retain marks the file and keeps SQLite from reusing the WAL until Unpin. While another process has the
 // write lock, it leaves out the Mark if the file has that epoch already, and the pin holds without one.
 func (d *DB) Retain(database string, epoch uint64) error {
-	marked := d.Mark(database, epoch)
-	if marked == nil {
-		return d.Pin()
+	err := d.markBriefly(database, epoch)
+	if errors.Is(err, ErrLocked) {
+		if d.pinUnmarked(database, epoch) {
+			return nil
+		}
+		err = d.Mark(database, epoch)
 	}
-	if !errors.Is(marked, ErrLocked) {
-		return marked
-	}
-	if err := d.Pin(); err != nil {
+	if err != nil {
 		return err
 	}
-	m, err := d.Marker()
-	if err != nil || m.Database != database || m.Epoch != epoch || !d.AwaitsCheckpoint() {
-		d.Unpin()
-		return marked
+	return d.Pin()
+}
+
+func (d *DB) markBriefly(database string, epoch uint64) error {
+	d.Unpin()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.liftFence()
+	return d.briefly(func() error { return d.mark(database, epoch) })
+}
+
+// pinUnmarked reports whether the file has the epoch, and a pin holds its WAL.
+func (d *DB) pinUnmarked(database string, epoch uint64) bool {
+	if d.Pin() != nil {
+		return false
+	}
+	if m, err := d.Marker(); err != nil || m.Database != database || m.Epoch != epoch || !d.AwaitsCheckpoint() {
+		return false
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.marked.Database, d.marked.Epoch = database, epoch
-	return nil
+	return true
 }
 
 // Unpin ends the transaction of Pin, if any.
