@@ -10,7 +10,10 @@ import (
 
 // PlanLog is one agent's record of the work that people asked for. A plan lasts until its members
 // do their jobs again. It does no I/O and reads no clock.
-type PlanLog struct{ entries []planEntry }
+type PlanLog struct {
+	entries []planEntry
+	met     []cluster.NodeID // heard since this agent's start
+}
 
 type planEntry struct {
 	api.Plan
@@ -73,7 +76,11 @@ func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cl
 	stopped := !r.Upgrade.Active() && !slices.ContainsFunc(r.Nodes, func(n cluster.Node) bool { return !n.Witness && !n.Fenced })
 	for _, n := range r.Nodes {
 		hb, answers := heard[n.ID]
-		note(hb.Draining || stopped && !answers, api.PlanStop, n.ID)
+		met := slices.Contains(l.met, n.ID)
+		if answers && !met {
+			l.met = append(l.met, n.ID)
+		}
+		note(hb.Draining || stopped && !answers && !met, api.PlanStop, n.ID)
 		note(n.Fenced && !r.Upgrade.Active(), api.PlanFence, n.ID)
 		note(n.Reinit, api.PlanRebuild, n.ID)
 	}

@@ -24,6 +24,8 @@ func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 	switch {
 	case f.Kind == alarm.MemberDown:
 		return own && p.Kind == api.PlanStop && !p.Back || all && s.Upgrade.Active()
+	case f.Kind == alarm.NoMajority:
+		return s.Stopped() && p.Kind == api.PlanStop && !p.Back
 	case f.Kind == alarm.StandbyDown, f.Kind == "shutdown-blocked" && own:
 		return own || all || p.Kind == api.PlanSwitchover
 	case f.Kind == "archive-unrestorable":
