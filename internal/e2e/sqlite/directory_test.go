@@ -159,7 +159,8 @@ func TestRemovedDatabaseLeavesTheApplicationAlone(t *testing.T) {
 	f := onDirectory(t).fleet("app.db", "cache.db")
 	a := f.add()
 	gone := a.beside("gone.db").insert("g")
-	f.launch(a).healthy()
+	f.launch(a).logged("msg=replicating file=app.db") // the loss of the only replicated file is no removal
+	a.healthy()
 	state := a.beside(fmt.Sprintf(".holdfast/files/%.12x-holdfast", sha256.Sum256([]byte("gone.db")))).db
 	f.check(exec.CommandContext(t.Context(), "sh", "-c", `cd "$0" && seq 60000 | xargs mkdir`, state).Run())
 	f.check(os.Remove(gone.db))
