@@ -16,6 +16,7 @@ type evidence struct {
 	force    bool
 	empty    bool // the file has no tables of its own
 	locked   bool // another process has the write lock
+	backup   bool // the file was made by `.backup` or VACUUM INTO
 }
 
 type verdict int
@@ -64,7 +65,9 @@ func admit(e evidence) verdict {
 			return truncated
 		}
 		return unproven
-	case own || e.beat.Complete:
+	case e.beat.Complete: // that stop raised the revision
+		return admitted
+	case own && !e.backup: // a backup has the same revision until Litestream's next checkpoint
 		return admitted
 	}
 	return unproven

@@ -372,11 +372,11 @@ func (s *fileSet) finish(ctx context.Context) (err error) {
 	}
 	s.scan(ctx, scanLast)
 	for _, f := range s.list() {
-		err = errors.Join(err, f.finish())
+		err = joinMarkErrors(err, f.finish())
 	}
 	s.update(func() {
 		for name, file := range s.waiting {
-			err = cmp.Or(err, fmt.Errorf("%s is not replicated: %w", name, file.cause))
+			err = joinMarkErrors(err, fmt.Errorf("%s is not replicated: %w", name, file.cause))
 		}
 	})
 	return cmp.Or(s.inPlace(), err)

@@ -45,7 +45,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 	if err != nil {
 		return nil, err
 	}
-	f := &member{primary: &primary{node: parent.node, database: n, lease: parent.lease, keeper: parent.keeper}, set: s, name: name}
+	f := &member{primary: &primary{node: parent.node, database: n, lease: parent.lease, keeper: parent.keeper, wasLocked: parent.wasLocked}, set: s, name: name}
 	f.replaceEpoch = f.changeStream
 	defer func() {
 		if err != nil {

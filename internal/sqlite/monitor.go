@@ -106,6 +106,7 @@ func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 	}
 	if txid > 0 { // without a new commit, no upload would say how much of the WAL is in the bucket
 		m.tracker.confirm(p.resumedAt)
+		m.usage.inherited = p.wasLocked
 	}
 	m.auditor.Inspect, m.files = m.inspect, newFileSet(m)
 	m.connection, m.disconnect = context.WithCancel(context.Background())

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,6 +42,7 @@ type primary struct {
 	writer       writer
 	db           *dbfile.DB
 	checkpointed int64 // the file's revision without its WAL, at the start
+	wasLocked    bool  // the last run ended with the alarm about the write lock
 	app          *process
 	service      appHealth
 	monitor      *monitor
@@ -178,6 +180,7 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 	if err := p.writer.prepareEpoch(t.epoch, t.txid); err != nil {
 		return err
 	}
+	p.wasLocked = slices.ContainsFunc(t.previous.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmWriteLock })
 	m := newMonitor(p, t.epoch, t.txid, t.previous.Verified)
 	if m.probation = t.probation; m.files != nil {
 		m.files.previous, m.files.bases = t.previous.Streams, t.bases

@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
+
+// errUnmarked means that another program's transaction kept a stop from marking the file. It says nothing about uploads.
+var errUnmarked = errors.New("the end is not marked")
 
 // ending says why a primary stops.
 type ending struct {
@@ -75,7 +79,7 @@ func (p *primary) shutDown(why ending) error {
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
 	}
 	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
-	beat.OtherWriter = otherWriter && err == nil && beat.Supervised
+	beat.OtherWriter = beat.Supervised && (otherWriter && err == nil || errors.Is(err, errUnmarked))
 	beat.Resigned, beat.Crashed = why.resigned, why.crashed
 	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
 	if why.handBack && otherWriter {
@@ -129,7 +133,7 @@ func (p *primary) flush(patience time.Duration) error {
 	if marked == nil {
 		finished := p.monitor.files.finish(ctx)
 		ended := p.markEnd() // in any case
-		marked = cmp.Or(finished, ended)
+		marked = joinMarkErrors(finished, ended)
 	} else if _, err := p.db.WAL(); err != nil || !errors.Is(marked, dbfile.ErrReplaced) {
 		return marked
 	}
@@ -179,10 +183,19 @@ func (p *primary) markEnd() error {
 	defer p.pinMu.Unlock()
 	e := p.monitor.epoch
 	err := p.db.Mark(e.Database, e.Number)
+	if errors.Is(err, dbfile.ErrLocked) {
+		err = classified{err, errUnmarked}
+	}
 	if p.pinnedAt > 0 {
 		err = cmp.Or(err, p.db.Pin())
 	}
 	return err
+}
+
+// joinMarkErrors is errors.Join, but returns errUnmarked only if nothing else failed.
+func joinMarkErrors(all ...error) error {
+	others := slices.DeleteFunc(slices.Clone(all), func(err error) bool { return errors.Is(err, errUnmarked) })
+	return cmp.Or(errors.Join(others...), errors.Join(all...))
 }
 
 // checkRestorable fails if the epoch's record or one of its files is missing or damaged.

@@ -190,10 +190,13 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 	return e, latest, err
 }
 
-// hasForeignWAL reports whether the file has a WAL, but is older than the last known checkpoint.
+// hasForeignWAL reports whether the file has a WAL, but is not in WAL mode or is older than the last known checkpoint.
 func hasForeignWAL(path string, checkpointed int64) bool {
 	if wal, err := os.Stat(path + "-wal"); err != nil || wal.Size() == 0 {
 		return false
+	}
+	if header, err := dbfile.ReadHeader(path); err == nil && !header.WALMode {
+		return true
 	}
 	revision, err := dbfile.CheckpointedRevision(path) // fails on a half-done checkpoint, which the WAL repairs
 	return err == nil && revision < checkpointed

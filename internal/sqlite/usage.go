@@ -35,13 +35,16 @@ type usage struct {
 
 	writer               dbfile.Transaction
 	begun, written, seen time.Time // when it was first seen, last seen to write (plus its busy time since), and last seen
+	inherited            bool      // the last run ended with the alarm, and the lock has not been free since
 }
 
 // observeWriter must precede observe, which records the last commit.
 func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, busy bool, now time.Time) {
 	switch {
+	case u.inherited && u.seen.IsZero():
+		u.begun, u.written = now.Add(-idleWriterAfter), now
 	case !u.writer.Open || t.PID != u.writer.PID || wal != u.last:
-		u.begun, u.written = now, now
+		u.begun, u.written, u.inherited = now, now, false
 	case !t.Written.Equal(u.writer.Written):
 		u.written = now
 	case busy: // any thread of the process may be the one that computes or waits for the disk, so this only pauses the count
@@ -52,6 +55,12 @@ func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, busy
 
 // writerIsQuiet reports whether it is worth asking why the transaction writes nothing.
 func (u *usage) writerIsQuiet() bool { return u.writer.Open && u.seen.Sub(u.written) > time.Second }
+
+// writerBlocks reports whether a transaction has had the write lock for too long.
+func (u *usage) writerBlocks() bool {
+	overdue := u.seen.Sub(u.written) > idleWriterAfter || u.seen.Sub(u.begun) > busyWriterAfter
+	return u.writer.Open && (overdue || u.inherited)
+}
 
 func (u *usage) observe(wal dbfile.WALPosition, now time.Time) {
 	if wal.Salt == 0 {
@@ -77,7 +86,7 @@ func (u *usage) raise(h *Health, now time.Time) {
 	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
 		h.raise(replica.AlarmWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
 	}
-	if u.writer.Open && (u.seen.Sub(u.written) > idleWriterAfter || u.seen.Sub(u.begun) > busyWriterAfter) {
+	if u.writerBlocks() {
 		holder := "a process"
 		if u.writer.PID > 0 {
 			holder = fmt.Sprint("process ", u.writer.PID)

@@ -46,3 +46,22 @@ func TestABriefWaitHidesNoLockHolder(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheSameLockOutlastsARestart(t *testing.T) {
+	for name, c := range map[string]struct {
+		holders []int // of the lock in each sample, or 0
+		want    []bool
+	}{
+		"still held":      {[]int{7, 7, 0, 7}, []bool{true, true, false, false}},
+		"released before": {[]int{0, 7, 7}, []bool{false, false, false}},
+		"another process": {[]int{7, 8, 8}, []bool{true, false, false}},
+	} {
+		u, began := usage{inherited: true}, time.Now()
+		for i, pid := range c.holders {
+			u.observeWriter(dbfile.Transaction{Open: pid != 0, PID: pid}, dbfile.WALPosition{}, false, began.Add(time.Duration(i)*time.Second))
+			if u.writerBlocks() != c.want[i] {
+				t.Errorf("%s: sample %d gives %v", name, i, !c.want[i])
+			}
+		}
+	}
+}

@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"database/sql"
+	"net/http"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -101,6 +102,15 @@ func TestRestartDuringAConsolesTransaction(t *testing.T) {
 			if status := a.status(); len(status.Alarms) != 1 || status.Epoch != 1 {
 				t.Errorf("want only write_locked in epoch 1: %+v", status)
 			}
+			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+			a.exits(130, "end the write transaction of process")
+			start().await("the alarm", func() bool {
+				code, body := a.get("/health")
+				if code == http.StatusOK {
+					t.Fatal("a restart made the host healthy")
+				}
+				return strings.Contains(body, "write_locked")
+			})
 			_, err := console.db.ExecContext(t.Context(), c.end+"; PRAGMA wal_checkpoint")
 			a.check(err)
 			a.check(console.db.Close())

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -362,6 +363,26 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 	a.logged("lossless=false")
 	a.stop()
 	r.hears("event primary_changed")
+}
+
+func TestDeployDuringAConsolesTransactionIsNotCritical(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, files := range map[string][]string{"file": {"app.db"}, "directory": fourFiles[:2]} {
+		t.Run(name, func(t *testing.T) {
+			f := onDirectory(t).fleet(files...)
+			r := f.notifying("")
+			hosts := f.start(2)
+			a, b := hosts[0], hosts[1]
+			f.replicated()
+			_, err := a.console().db.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('open')")
+			a.check(err)
+			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+			r.hears("event primary_changed")
+			if b.receives("before"); !r.mentions("The application's commits were all kept") || r.mentions("may be missing") {
+				t.Errorf("the message doubts the application's commits: %s", r.texts)
+			}
+		})
+	}
 }
 
 func TestOpenTransactionAfterAHandoverIsTold(t *testing.T) {

@@ -158,6 +158,32 @@ func TestStaleFile(t *testing.T) {
 	a.has("a b ")
 }
 
+// Without a clean stop, a recent backup has the revision of the primary's file.
+func TestRecentBackupAfterACrash(t *testing.T) {
+	for _, command := range []string{".backup", "VACUUM INTO"} {
+		t.Run(command, func(t *testing.T) {
+			s := onDirectory(t)
+			a := s.host().insert("a").replicate().healthy()
+			backup := a.db + ".backup"
+			s.check(exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), a.db, command+" '"+backup+"'").Run())
+			a.insert("b")
+			s.await("the upload", func() bool { return s.restored().rows() == "a b " })
+			a.kill()
+
+			s.copyFiles(backup, a.db)
+			if command == "VACUUM INTO" {
+				a.once(4, "would corrupt")
+			}
+			s.check(os.Remove(a.db + "-wal"))
+			a.once(4, "stale copy")
+			a.once(4, "stale copy")
+			s.restored().has("a b ")
+			a.once(0, "complete=true", "--force")
+			s.restored().has("a ")
+		})
+	}
+}
+
 func TestMigrationDropsUnknownTables(t *testing.T) {
 	const drop = "BEGIN IMMEDIATE; DROP TABLE _holdfast; DROP TABLE _litestream_seq; DROP TABLE _litestream_lock; COMMIT"
 	a := onDirectory(t).host().insert("a").replicate().healthy()
