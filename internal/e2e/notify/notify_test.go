@@ -190,6 +190,31 @@ func TestStoppedClusterBootsHostByHost(t *testing.T) {
 	t.Log(texts(messages))
 }
 
+func TestRollingRestartKeepsTheAgeOfPlannedWork(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	c.Primary().MustRun("pause")
+	paused := time.Now()
+	time.Sleep(notify.Interval) // so that a renewed limit differs
+	for _, n := range c.Nodes {
+		n.StopAgent()
+		n.Start()
+		c.Eventually("the cluster state on "+n.Name, func() error {
+			if s, err := n.Status(); err != nil || !s.Known {
+				return fmt.Errorf("it is unknown: %w", err)
+			}
+			return nil
+		})
+		time.Sleep(2 * notify.Interval) // the agent asks the others once in each interval
+	}
+	atLeast := time.Since(paused) - time.Second
+	s, err := c.Nodes[0].Status()
+	if c.must(err); !slices.ContainsFunc(s.Planned, func(p api.Plan) bool { return p.Kind == api.PlanPause && p.Age > atLeast }) {
+		t.Errorf("the pause began %s ago, but the plans are %#v", atLeast, s.Planned)
+	}
+}
+
 // TestFailoverIsToldAfterAllAgentsRestart: every agent that saw it is gone before it is told.
 func TestFailoverIsToldAfterAllAgentsRestart(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -12,6 +12,7 @@ import (
 // do their jobs again. It does no I/O and reads no clock.
 type PlanLog struct {
 	entries []planEntry
+	knows   bool                         // this agent has read the cluster state
 	heard   map[cluster.NodeID]lastHeard // lacks those not yet heard, and those that have announced a shutdown in a stopped cluster
 }
 
@@ -26,6 +27,7 @@ const (
 type planEntry struct {
 	api.Plan
 	first, last time.Time // when it was seen to be asked for
+	inherited   bool      // it was under way when this agent first read the cluster state
 }
 
 const (
@@ -37,7 +39,7 @@ const (
 
 // Note records that the work is asked for now.
 func (l *PlanLog) Note(kind api.PlanKind, node cluster.NodeID, now time.Time) {
-	i := slices.IndexFunc(l.entries, func(e planEntry) bool { return e.Kind == kind && e.Node == string(node) })
+	i := l.index(kind, node)
 	if i < 0 {
 		l.entries, i = append(l.entries, planEntry{}), len(l.entries)
 	}
@@ -51,8 +53,11 @@ func (l *PlanLog) Note(kind api.PlanKind, node cluster.NodeID, now time.Time) {
 // Update takes this agent's view, and the latest heartbeats of the members that it hears, with its own.
 func (l *PlanLog) Update(self cluster.NodeID, v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, now time.Time) {
 	l.noteRequests(self, v, heard, now)
+	firstState := v.Known && !l.knows
+	l.knows = l.knows || v.Known
 	kept := l.entries[:0]
 	for _, e := range l.entries {
+		e.inherited = e.inherited || firstState
 		hb, answers := heard[cluster.NodeID(e.Node)]
 		whole := now.Sub(e.last) > planSettle && isWhole(v, heard, e)
 		switch e.Kind {
@@ -67,6 +72,21 @@ func (l *PlanLog) Update(self cluster.NodeID, v cluster.View, heard map[cluster.
 		}
 	}
 	l.entries = kept
+}
+
+// Learn takes the age of work that began before this agent from the other members' plans, so that
+// a rolling restart does not renew its limit.
+func (l *PlanLog) Learn(plans []api.Plan, now time.Time) {
+	for _, p := range plans {
+		i := l.index(p.Kind, cluster.NodeID(p.Node))
+		if began := now.Add(-p.Age); i >= 0 && l.entries[i].inherited && began.Before(l.entries[i].first) {
+			l.entries[i].first = began
+		}
+	}
+}
+
+func (l *PlanLog) index(kind api.PlanKind, node cluster.NodeID) int {
+	return slices.IndexFunc(l.entries, func(e planEntry) bool { return e.Kind == kind && e.Node == string(node) })
 }
 
 func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, now time.Time) {

@@ -163,6 +163,13 @@ func (o *Observations) NotePlan(kind api.PlanKind) {
 	o.planLog.Note(kind, o.self, time.Now())
 }
 
+// LearnPlans takes the plans of all members.
+func (o *Observations) LearnPlans(all []api.Plan) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.planLog.Learn(all, time.Now())
+}
+
 // Plans returns the current and recent planned work.
 func (o *Observations) Plans() []api.Plan {
 	o.mu.Lock()

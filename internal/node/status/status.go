@@ -121,6 +121,7 @@ func (r *Reporter) Cluster(ctx context.Context) api.Status {
 func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*api.Local) {
 	roster, answers, errs := r.ask(ctx, req)
 	s := api.Assemble(r.proc.Config.Cluster, r.proc.Config.Node, api.MembersOf(roster), answers, errs)
+	r.obs.LearnPlans(s.Planned)
 	s.FailoverReady, s.FailoverReason = r.readiness.verdict(r.readiness.contradicted(roster, answers)...)
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
