@@ -150,7 +150,7 @@ func archiveSummary(a backup.Status, now time.Time) string {
 		text += "; last copied " + ago(a.LastCopy)
 	}
 	switch {
-	case a.Unrestorable == backup.NotListed:
+	case a.Unrestorable == backup.NotListed, a.Backups == 0 && a.LagSeconds == nil:
 		text += "\nBackups: not listed yet"
 	case a.Backups == 0:
 		text += "\nBackups: none known yet"

@@ -122,6 +122,31 @@ func TestPlannedStop(t *testing.T) {
 	c.must(c.restoreElsewhere(from, hasWrites(c.load.Acks())))
 }
 
+func TestStoppedClusterKnowsItsArchive(t *testing.T) {
+	c := newShare(t, clustertest.Options{})
+	a, standby := c.Primary(), c.Standbys()[0]
+	c.awaitNoAlarm()
+	a.MustRun("cluster", "stop")
+	a.StopAgent()
+	if s, err := standby.Status(); err != nil || s.Restore().Answer != api.Yes {
+		t.Fatalf("without the primary's agent, a restore is %+v: %v", s.Restore(), err)
+	}
+	for _, n := range c.Nodes {
+		if n != a {
+			n.StopAgent()
+		}
+	}
+	for _, n := range c.Nodes {
+		if n != a {
+			n.Start()
+		}
+	}
+	c.awaitAlarmText("only the agent of " + a.Name + " can confirm")
+	c.wantText(standby.Run("status").Stdout, "Backups: not listed yet")
+	a.Start()
+	c.Await("the backups", func(s api.Status) bool { return s.Restore().Answer == api.Yes && len(archiveAlarms(s)) == 0 })
+}
+
 func TestStopOfTheOnlyNode(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a"}})

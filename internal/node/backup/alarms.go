@@ -57,10 +57,15 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	}
 	texts := alarmTexts{alarmUnrestorable: st.Unrestorable, alarmDiverged: divergedText(st.URL, st.Diverged), alarmLost: st.LostCommits}
 	const idle = "as far as this member can tell, no primary is archiving WAL, and "
+	r := s.State().ClusterState
+	primary, _ := r.Node(r.Primary.Node)
 	switch {
 	case st.Failure != "":
 		texts[alarmArchive] = idle + st.Unarchived()
-	case st.InUse && !st.Drained && time.Since(active) > maxLag: // the primary may have finished unheard
+	case !st.InUse || st.Drained || time.Since(active) <= maxLag:
+	case primary.Fenced && heard.IsZero() && primary.ID != s.Self:
+		texts[alarmArchive] = "the primary was stopped before this agent started, so only the agent of " + string(primary.ID) + " can confirm that the archive is complete: start it"
+	default: // the primary may have finished unheard
 		texts[alarmArchive] = idle + "the archive may lack the last commits"
 	}
 	return texts

@@ -41,6 +41,26 @@ func overviewOf(c *archive.Catalog) *Overview {
 	return o
 }
 
+// summarize also returns the newest restorable backup and the latest verification that still counts. It leaves NextBackup unset.
+func summarize(c *archive.Catalog) (sum Summary, newest archive.Backup, latest archive.Verification) {
+	sum.Gaps = len(c.Gaps())
+	for _, b := range c.Backups {
+		if c.Restorable(b) {
+			sum.Backups, newest = sum.Backups+1, b
+			sum.LastBackupID, sum.LastBackup, sum.LastFullBackup = b.ID, b.EndTime, b.Full().EndTime
+		}
+		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) && (!v.OK || c.Restorable(b)) {
+			if latest = *v; v.OK {
+				sum.LastVerified = v.Time
+			}
+		}
+	}
+	if ranges := c.Ranges(); len(ranges) > 0 {
+		sum.RestorableFrom = ranges[len(ranges)-1].From
+	}
+	return sum, newest, latest
+}
+
 // goneFrom returns the IDs of the restorable backups that a later listing lacks. o may be nil.
 func (o *Overview) goneFrom(c *archive.Catalog) (ids []string) {
 	if o == nil {

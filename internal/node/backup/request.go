@@ -76,7 +76,9 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 	case req.Op == OpStatus:
 		out.Status = s.Status()
 	case req.Op == OpDrain:
-		err = s.drain(ctx)
+		if err = s.drain(ctx); err == nil {
+			s.awaitStandbys(ctx)
+		}
 	case c.URL == "":
 		err = ErrNotConfigured
 	case req.Op == OpLook:

@@ -168,26 +168,12 @@ func (sc *scheduler) load(ctx context.Context) {
 	listed, was := sc.overview.Swap(overviewOf(c)), sc.service.Status().Summary
 	gaps := c.Gaps()
 	sc.hasGaps = len(gaps) > 0
-	sum := Summary{Gaps: len(gaps)}
-	var latest archive.Verification
-	var skipped []string
-	for _, b := range c.Backups {
-		if c.Restorable(b) {
-			sum.Backups, skipped = sum.Backups+1, b.Skipped
-			sum.LastBackupID, sum.LastBackup, sum.LastFullBackup = b.ID, b.EndTime, b.Full().EndTime
-			sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, b.BeginTime, b.Full().BeginTime)
-			sc.lastBy = cluster.NodeID(basebackup.MemberOf(b))
-		}
-		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) && (!v.OK || c.Restorable(b)) {
-			if latest = *v; v.OK {
-				sum.LastVerified = v.Time
-			}
-		}
+	sum, newest, latest := summarize(c)
+	if sum.Backups > 0 {
+		sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, newest.BeginTime, newest.Full().BeginTime)
+		sc.lastBy = cluster.NodeID(basebackup.MemberOf(newest))
 	}
-	if ranges := c.Ranges(); len(ranges) > 0 {
-		sum.RestorableFrom = ranges[len(ranges)-1].From
-	}
-	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, skipped))
+	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, newest.Skipped))
 	sc.noteLoss(catalogLoss(listed, was, sum, c, pruned), false)
 	sc.share(func(x *Shared) {
 		x.Summary, x.LostCommits = sum, ""

@@ -55,6 +55,30 @@ func (s *Service) drain(ctx context.Context) error {
 	}
 }
 
+// awaitStandbys waits until the members that answer know that the archive is complete, because the
+// primary's agent may stop next. It gives up silently.
+func (s *Service) awaitStandbys(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 2*tickInterval)
+	defer cancel()
+	for _, n := range s.State().ClusterState.Nodes {
+		for unaware := !n.Witness; unaware && wait(ctx, 20*time.Millisecond, nil); {
+			st, err := s.statusOf(ctx, n.ID)
+			unaware = err == nil && st.URL != "" && !st.Drained
+		}
+	}
+}
+
+// listBackups describes the backups of a cluster that has been stopped since this agent started. An
+// earlier description stays, so that the next scheduler can tell what has been lost since.
+func (t *term) listBackups(ctx context.Context, a *archive.Archive) {
+	for delay := time.Duration(0); t.service.Status().Backups == 0 && wait(ctx, delay, nil); delay = auditRetry {
+		if c, err := new(archive.Tracker).Load(ctx, a); err == nil { // the audit reports a failure
+			t.share(func(x *Shared) { x.Summary, _, _ = summarize(c) })
+			return
+		}
+	}
+}
+
 // FirstUploadWait covers the look for another writer after a cold start.
 const FirstUploadWait = 15 * time.Second
 

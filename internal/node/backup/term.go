@@ -112,7 +112,9 @@ func (t *term) archive() error {
 	t.mu.Unlock()
 	s.Log.Info("archiving WAL", "archive", a.URL(), "epoch", t.epoch, "timeline", t.timeline)
 	go t.keepAuditing(ctx, a, shipper)
-	if !t.stopped {
+	if t.stopped {
+		go t.listBackups(ctx, a)
+	} else {
 		go (&scheduler{term: t, archive: a, uploads: shipper}).run(ctx)
 	}
 	if !t.stopped && t.settings.policy.VerifyEvery > 0 {
