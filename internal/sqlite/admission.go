@@ -16,7 +16,7 @@ type evidence struct {
 	force    bool
 	empty    bool // the file has no tables of its own
 	locked   bool // another process has the write lock
-	backup   bool // the file was made by `.backup` or VACUUM INTO
+	backup   bool // the file was made by `.backup`, VACUUM INTO or Restore
 }
 
 type verdict int

@@ -74,6 +74,8 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 			if err := n.directory.restoreMembers(ctx, file, at, &r); err != nil {
 				return err
 			}
+		} else if err := dbfile.MarkCopied(file); err != nil {
+			return err
 		}
 		// The state described an earlier file at this path.
 		if err := os.RemoveAll(n.dir.path(stateFile)); err != nil {
@@ -105,7 +107,12 @@ func (d *directory) restoreMembers(ctx context.Context, catalog string, at time.
 	r.Bytes = 0
 	for i, e := range entries {
 		err := d.withMember(e, func(m *database) error {
-			p, err := m.restoreEntry(ctx, e, at, func(file string) error { return os.Rename(file, fmt.Sprint(catalog, i)) })
+			p, err := m.restoreEntry(ctx, e, at, func(file string) error {
+				if err := dbfile.MarkCopied(file); err != nil {
+					return err
+				}
+				return os.Rename(file, fmt.Sprint(catalog, i))
+			})
 			r.Files, r.Bytes = append(r.Files, RestoredFile{e.Name, p.Time(), databaseSize(p)}), r.Bytes+databaseSize(p)
 			return err
 		})

@@ -160,12 +160,16 @@ func TestStaleFile(t *testing.T) {
 
 // Without a clean stop, a recent backup has the revision of the primary's file.
 func TestRecentBackupAfterACrash(t *testing.T) {
-	for _, command := range []string{".backup", "VACUUM INTO"} {
+	for _, command := range []string{".backup", "VACUUM INTO", "restore"} {
 		t.Run(command, func(t *testing.T) {
 			s := onDirectory(t)
 			a := s.host().insert("a").replicate().healthy()
 			backup := a.db + ".backup"
-			s.check(exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), a.db, command+" '"+backup+"'").Run())
+			if command == "restore" {
+				backup = s.restored().db
+			} else {
+				s.check(exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), a.db, command+" '"+backup+"'").Run())
+			}
 			a.insert("b")
 			s.await("the upload", func() bool { return s.restored().rows() == "a b " })
 			a.kill()
@@ -182,6 +186,20 @@ func TestRecentBackupAfterACrash(t *testing.T) {
 			s.restored().has("a ")
 		})
 	}
+}
+
+func TestRecentRestoreInADirectoryAfterACrash(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a := s.host().insert("a")
+	args := []string{"replicate", filepath.Dir(a.db), a.url, "--exec", "sleep 100"}
+	backup := a.start(args...).healthy().restoredDirectory()
+	a.insert("b")
+	s.await("the upload", func() bool { return a.restoredDirectory().rows() == "a b " })
+	a.kill()
+	s.copyFiles(backup.db, a.db)
+	s.check(os.Remove(a.db + "-wal"))
+	a.run(4, "stale copy", args...)
 }
 
 func TestMigrationDropsUnknownTables(t *testing.T) {

@@ -1,6 +1,7 @@
 package dbfile
 
 import (
+	"encoding/binary"
 	"fmt"
 	"io"
 	"os"
@@ -25,4 +26,25 @@ func ReadHeader(path string) (Header, error) {
 		return Header{}, fmt.Errorf("read the header of %s: %w", path, err)
 	}
 	return Header{WALMode: header[journalMode] == 2, Copied: be32(header[changeCounter:]) == 1}, nil
+}
+
+// MarkCopied makes Header.Copied true for a file that no program has open.
+func MarkCopied(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var header [headerSize]byte
+	if _, err := io.ReadFull(f, header[:]); err != nil {
+		return fmt.Errorf("read the header of %s: %w", path, err)
+	}
+	if be32(header[validFor:]) == be32(header[changeCounter:]) { // SQLite trusts the header's page count only while these are equal
+		binary.BigEndian.PutUint32(header[validFor:], 1)
+	}
+	binary.BigEndian.PutUint32(header[changeCounter:], 1)
+	if _, err := f.WriteAt(header[:], 0); err != nil {
+		return err
+	}
+	return f.Sync()
 }
