@@ -91,6 +91,7 @@ func New(o Options, s Settings) *Notifier {
 		for _, f := range x.Failures {
 			n.failures[f.Receiver] = f
 		}
+		n.tracker.learned = false
 		n.settings = s // it was notifying before this start
 	}
 	n.Configure(s)
@@ -195,6 +196,10 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 	if dropped := n.tracker.observe(now, o, s.Receivers()); dropped > 0 {
 		n.dropped += dropped
 		n.Log.Warn("gave up notifications that could not be delivered", "count", dropped)
+	}
+	if n.tracker.learned { // or after a restart, this host would repeat what another has told
+		n.tracker.learned = false
+		signal(n.changed)
 	}
 	for _, to := range s.Receivers() {
 		notices := n.tracker.due(to)

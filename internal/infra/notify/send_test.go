@@ -332,6 +332,21 @@ func TestNotifier(t *testing.T) {
 	}
 }
 
+func TestAnotherHostsMessageIsSaved(t *testing.T) {
+	s, o := Settings{Command: []string{"/bin/true"}}, Options{File: t.TempDir() + "/saved", OnFailure: func(string) {}, Log: slog.New(slog.DiscardHandler)}
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	n := New(o, s)
+	go n.save(ctx)
+	for _, id := range []string{"fault", "end"} {
+		told := Record{ID: id, To: s.Receivers()[0], Fault: Fault{Key: "disk"}, Firing: id == "fault"}
+		n.step(ctx, time.Now(), Observation{Before: []Report{{Told: []Record{told}}}})
+		if wait.Until(ctx, time.Millisecond, func() bool { saved := New(o, s).Report().Told; return len(saved) == 1 && saved[0].ID == id }) != nil {
+			t.Fatalf("a restart forgets that the %s was told", id)
+		}
+	}
+}
+
 // Events from before notifications were turned on are old news, but those from before a restart may be untold.
 func TestSince(t *testing.T) {
 	on, o := Settings{Command: []string{"/bin/true"}}, Options{File: t.TempDir() + "/saved", OnFailure: func(string) {}, Log: slog.New(slog.DiscardHandler)}

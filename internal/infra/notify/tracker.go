@@ -150,6 +150,7 @@ type tracker struct {
 	episodes map[string]*episode
 	told     map[recordKey]Record
 	dueSince map[recordKey]time.Time
+	learned  bool // another host's record has been merged, and is not saved yet
 }
 
 func newTracker(repeat time.Duration) *tracker {
@@ -162,6 +163,7 @@ func (t *tracker) merge(now time.Time, records []Record) {
 		r.at = now.Add(-max(r.Age, 0))
 		if own, ok := t.told[recordKey{r.To, r.Fault.Key}]; !ok || own.ID != r.ID && r.at.After(own.at) {
 			t.told[recordKey{r.To, r.Fault.Key}] = r
+			t.learned = t.learned || r.To.Channel != ByPing
 		}
 	}
 }
