@@ -244,7 +244,9 @@ func statusAlarms(s api.Status) (lines []string) {
 		var parts []string
 		hasAlarm := false // otherwise the table and the notes say it all
 		for _, f := range append([]notify.Fault{incident.Fault}, incident.Symptoms...) {
-			if covered[f.Key] = true; f.Planned == "" && f.Except == "" {
+			// `cluster stop` tells people to keep the disks while an archive alarm shows.
+			explained := f.Planned != "" && f.Kind != faults.ArchiveFailing
+			if covered[f.Key] = true; !explained && f.Except == "" {
 				parts, hasAlarm = append(parts, line(f.Node, f.Kind, f.Text)), hasAlarm || alarm.OfMember(f.Kind)
 			}
 		}

@@ -113,6 +113,7 @@ func TestPlannedStop(t *testing.T) {
 	c.load.AwaitWrites()
 	c.wantText(a.Run("cluster", "stop").String(), "exit code 2", "is stopped", "commits after", "are not archived")
 	c.awaitAlarmText("are not archived")
+	c.wantText(a.Run("status").String(), "Alarms:", "[archive-failing]")
 	a.StopAgent()
 	c.awaitAlarmText("no primary is archiving WAL")
 	a.Start()
@@ -142,9 +143,12 @@ func TestStoppedClusterKnowsItsArchive(t *testing.T) {
 		}
 	}
 	c.awaitAlarmText("only the agent of " + a.Name + " can confirm")
-	c.wantText(standby.Run("status").Stdout, "Backups: not listed yet")
+	c.wantText(standby.Run("status").Stdout, "Backups: not listed yet", "can confirm")
 	a.Start()
 	c.Await("the backups", func(s api.Status) bool { return s.Restore().Answer == api.Yes && len(archiveAlarms(s)) == 0 })
+
+	c.must(os.Rename(c.dir, c.dir+".away"))
+	c.awaitAlarmText("every commit was archived")
 }
 
 func TestStopOfTheOnlyNode(t *testing.T) {

@@ -34,6 +34,8 @@ type scene struct {
 	plans    faults.PlanLog
 	listener notify.Listener
 	withheld bool
+
+	archiveFailure string
 }
 
 type member struct {
@@ -83,6 +85,9 @@ func (s *scene) do(t *testing.T, line string) string {
 		}
 	case "restart-agents":
 		s.plans = faults.PlanLog{}
+	case "archive-fails":
+		s.archiveFailure = "access denied"
+		s.members[string(s.state.Primary.Node)].alarms["archive-failing"] = "cannot archive WAL: access denied"
 	case "pause":
 		s.state.Paused = true
 	case "upgrade":
@@ -142,6 +147,7 @@ func (s *scene) status() (api.Status, []*api.Local) {
 			l.Postgres.Upstream = s.state.Primary.Node
 		}
 		l.Archive.URL, l.Archive.Backups, l.Archive.CompleteUntil, l.Archive.LagSeconds = "file:///archive", 1, began, new(0.0)
+		l.Archive.Failure = s.archiveFailure
 		answers[i] = l
 	}
 	primary := s.state.Primary.Node

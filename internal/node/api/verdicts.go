@@ -104,7 +104,7 @@ func (s *Status) Writes() Verdict {
 func (s *Status) primaryUnheard() bool {
 	heardLeader := slices.ContainsFunc(s.Members, func(m Member) bool { return m.Leads })
 	return !s.Electing && !s.Paused && s.Degraded == nil && slices.ContainsFunc(s.Members, func(m Member) bool {
-		return m.Node == s.Primary && !m.Answers && (heardLeader || s.othersHaveQuorum())
+		return m.Node == s.Primary && !m.Answers && !m.Fenced && (heardLeader || s.othersHaveQuorum())
 	})
 }
 

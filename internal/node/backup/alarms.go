@@ -60,9 +60,10 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	r := s.State().ClusterState
 	primary, _ := r.Node(r.Primary.Node)
 	switch {
+	case st.Drained:
 	case st.Failure != "":
 		texts[alarmArchive] = idle + st.Unarchived()
-	case !st.InUse || st.Drained || time.Since(active) <= maxLag:
+	case !st.InUse || time.Since(active) <= maxLag:
 	case primary.Fenced && heard.IsZero() && primary.ID != s.Self:
 		texts[alarmArchive] = "the primary was stopped before this agent started, so only the agent of " + string(primary.ID) + " can confirm that the archive is complete: start it"
 	default: // the primary may have finished unheard
@@ -104,9 +105,13 @@ func (t *term) alarms() alarmTexts {
 		}
 		texts[alarmUnrestorable], texts[alarmLost] = x.Unrestorable, x.LostCommits
 		texts[alarmDiverged] = divergedText(clusterURL(t.settings.URL, t.service.Cluster), x.Diverged)
-		if why != "" && t.stopped {
+		switch {
+		case why == "":
+		case drained:
+			texts[alarmArchive] = "every commit was archived, but the archive fails now: " + why
+		case t.stopped:
 			texts[alarmArchive] = x.Unarchived() + ": " + why
-		} else if why != "" {
+		default:
 			texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
 		}
 	})

@@ -98,7 +98,7 @@ func (s *Service) AwaitFirstUpload(ctx context.Context) {
 // Unarchived says which commits the archive may lack.
 func (x Shared) Unarchived() string {
 	if x.CompleteUntil.IsZero() {
-		return "the last commits are not archived"
+		return "the last commits are not known to be archived"
 	}
 	return "commits after " + x.CompleteUntil.Local().Format(archive.TimeFormat) + " are not archived"
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
-const (
-	archiveFailing = "archive-failing"
-	notifyFailing  = "notify-failing"
-)
+// ArchiveFailing is the kind of fault that says that the archive may lack commits.
+const ArchiveFailing = "archive-failing"
+
+const notifyFailing = "notify-failing"
 
 // clock is how messages give a time.
 const clock = time.TimeOnly + " MST"
@@ -54,7 +54,7 @@ var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "p
 func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
 	return func(cause, symptom notify.Fault) bool {
 		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
-		needsPrimary := symptom.Kind == archiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
+		needsPrimary := symptom.Kind == ArchiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
 		if symptom.Kind == "failover-not-ready" && cause.Node == s.Primary && slices.Contains(ofStandbysOnly, cause.Kind) {
 			return false
 		}

@@ -15,7 +15,7 @@ import (
 // The effects of a member that is away, and of a primary that is away.
 var (
 	withoutStandby = []string{"failover-not-ready", "degraded", "zone-degraded"}
-	withoutPrimary = []string{alarm.NoWrites, alarm.ProxyFailing, "stalled", "no-promotion", "shutdown-blocked", "app-role", archiveFailing, "archive-not-shared"}
+	withoutPrimary = []string{alarm.NoWrites, alarm.ProxyFailing, "stalled", "no-promotion", "shutdown-blocked", "app-role", ArchiveFailing, "archive-not-shared"}
 )
 
 // expects reports whether a plan accounts for a fault.
@@ -28,6 +28,8 @@ func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 		return (s.Stopped() || s.WasStopped) && p.Kind == api.PlanStop && !p.Back
 	case f.Kind == alarm.StandbyDown, f.Kind == "shutdown-blocked" && own:
 		return own || all || p.Kind == api.PlanSwitchover
+	case f.Kind == ArchiveFailing && s.Archive.Failure != "": // a primary has tried, so its absence is not the cause
+		return all
 	case f.Kind == "archive-unrestorable":
 		return p.Kind == api.PlanUpgrade && s.Archive.LastBackup.IsZero()
 	case f.Kind == "failover-not-ready" && p.Kind == api.PlanPause:

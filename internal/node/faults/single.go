@@ -64,7 +64,8 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 		f.Text, f.Meaning = s.Writes().Why, "Commits may still succeed, but health checks fail."
 		f.Action = "Follow the alarm agent-sql, which `holdfast status` shows."
 	}
-	if f.Kind == archiveFailing && (!s.Open || !s.Majority() || s.PrimaryAlarm("disk") != "") {
+	primaryUploads := s.Open || s.Archive.LagSeconds != nil // a stopped one does too
+	if f.Kind == ArchiveFailing && (!primaryUploads || !s.Majority() || s.PrimaryAlarm("disk") != "") {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."
 	}
 	if f.Kind == alarm.MemberDown && f.Node == s.Primary && !oneCopy(s) {

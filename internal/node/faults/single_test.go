@@ -72,11 +72,11 @@ func TestWhatOneNodeTells(t *testing.T) {
 
 func TestArchiveAdviceFollowsTheCause(t *testing.T) {
 	s := oneNode()
-	s.Members[0].Alarms[archiveFailing] = "text"
+	s.Members[0].Alarms[ArchiveFailing] = "text"
 	for _, open := range []bool{true, false} {
 		s.Open = open
 		if !slices.ContainsFunc(Of(s), func(f notify.Fault) bool {
-			return f.Kind == archiveFailing && strings.Contains(f.Action, "primary working first") != open
+			return f.Kind == ArchiveFailing && strings.Contains(f.Action, "primary working first") != open
 		}) {
 			t.Errorf("open %t: %+v", open, Of(s))
 		}
@@ -85,7 +85,7 @@ func TestArchiveAdviceFollowsTheCause(t *testing.T) {
 
 func TestArchiveWithoutAPrimaryIsUnknown(t *testing.T) {
 	s := oneNode()
-	s.Open, s.Archive.URL, s.Archive.Backups, s.Members[0].Alarms[archiveFailing] = false, "file:///archive", 1, "no primary is archiving WAL"
+	s.Open, s.Archive.URL, s.Archive.Backups, s.Members[0].Alarms[ArchiveFailing] = false, "file:///archive", 1, "no primary is archiving WAL"
 	if got := s.Restore(); got.Answer != api.Unknown {
 		t.Errorf("an archive that was sound: %+v", got)
 	}
