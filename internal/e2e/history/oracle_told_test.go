@@ -62,9 +62,18 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 		return
 	}
 	messages := slices.DeleteFunc(a.inbox.since(began), func(m message) bool { return a.hasOtherCause(m, began) })
+	if i := slices.IndexFunc(messages, func(m message) bool { return isLaterFailover(m, messages[0]) }); i >= 0 {
+		messages = slices.Delete(messages, i, i+1)
+	}
 	if len(messages) != 2 || !messages[1].ends() {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
+}
+
+// isLaterFailover reports whether m tells only of a failover that ended after the first message was sent.
+func isLaterFailover(m, first message) bool {
+	e := m.Events[0]
+	return len(m.Events) == 1 && e.Kind == "primary-changed" && e.Since.After(first.at)
 }
 
 // hasOtherCause reports whether a message is about something else that the history has done.
