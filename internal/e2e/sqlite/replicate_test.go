@@ -188,6 +188,17 @@ func TestRecentBackupAfterACrash(t *testing.T) {
 	}
 }
 
+// A primary that began as a restored file is no backup, even if it has never grown.
+func TestCrashOfARestoredPrimary(t *testing.T) {
+	s := onDirectory(t)
+	s.host().insert("a").exec("PRAGMA user_version=-7").once(0, "complete=true")
+	b := s.restored().replicate().healthy()
+	b.signalLitestream(syscall.SIGSTOP)
+	b.insert("b").kill()
+	b.exec("PRAGMA wal_checkpoint(TRUNCATE)").once(0, "complete=true")
+	s.restored().exec("INSERT INTO t (value) SELECT user_version FROM pragma_user_version").has("a b -7 ")
+}
+
 func TestRecentRestoreInADirectoryAfterACrash(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)

@@ -199,14 +199,28 @@ func (d *DB) Mark(database string, epoch uint64) error {
 // mark raises the revision above any seen, even if the tables were reset. The caller holds d.mu.
 func (d *DB) mark(database string, epoch uint64) error {
 	err := d.exec("BEGIN IMMEDIATE; "+createTables+`; REPLACE INTO _holdfast VALUES (1, ?1, ?2,
-		1 + max(coalesce((SELECT revision FROM _holdfast), 0), ?3 - coalesce((SELECT seq FROM _litestream_seq), 0))); COMMIT`,
+		1 + max(coalesce((SELECT revision FROM _holdfast), 0), ?3 - coalesce((SELECT seq FROM _litestream_seq), 0)))`,
 		database, int64(epoch), d.marked.Revision)
 	if err != nil {
+		return err
+	}
+	if err := d.commitWithHeader(); err != nil {
 		return err
 	}
 	d.marked.Database, d.marked.Epoch = database, epoch
 	_, err = d.readMarker()
 	return err
+}
+
+// commitWithHeader ends a transaction and raises the file's change counter, so that a primary's file is never
+// Header.Copied. In WAL mode, SQLite does that only if the header is written. The caller holds d.mu.
+func (d *DB) commitWithHeader() error {
+	var version int32
+	if err := d.conn.QueryRowContext(context.Background(), "PRAGMA user_version").Scan(&version); err != nil {
+		_ = d.exec("ROLLBACK")
+		return explain(d.path, err)
+	}
+	return d.exec(fmt.Sprintf("PRAGMA user_version=%d; COMMIT", version))
 }
 
 // Repair repeats the last Mark if the application has dropped, emptied or rewound our

@@ -10,7 +10,7 @@ import (
 // Header is what the first bytes of a database file say about its origin.
 type Header struct {
 	WALMode bool
-	// Copied means that one transaction wrote the file, as `.backup` and VACUUM INTO do, and that it has not grown since.
+	// Copied means that one transaction wrote the file, as `.backup` and VACUUM INTO do, and that it has neither grown nor been marked since.
 	Copied bool
 }
 
