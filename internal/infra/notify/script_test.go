@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 )
 
@@ -36,6 +37,7 @@ type scene struct {
 	withheld bool
 
 	archiveFailure string
+	archiveUnknown bool // no member has heard of it from a primary
 }
 
 type member struct {
@@ -88,6 +90,8 @@ func (s *scene) do(t *testing.T, line string) string {
 	case "archive-fails":
 		s.archiveFailure = "access denied"
 		s.members[string(s.state.Primary.Node)].alarms["archive-failing"] = "cannot archive WAL: access denied"
+	case "forget-archive":
+		s.archiveUnknown = true
 	case "pause":
 		s.state.Paused = true
 	case "upgrade":
@@ -147,7 +151,9 @@ func (s *scene) status() (api.Status, []*api.Local) {
 			l.Postgres.Upstream = s.state.Primary.Node
 		}
 		l.Archive.URL, l.Archive.Backups, l.Archive.CompleteUntil, l.Archive.LagSeconds = "file:///archive", 1, began, new(0.0)
-		l.Archive.Failure = s.archiveFailure
+		if l.Archive.Failure = s.archiveFailure; s.archiveUnknown {
+			l.Archive = backup.Status{URL: l.Archive.URL}
+		}
 		answers[i] = l
 	}
 	primary := s.state.Primary.Node

@@ -51,7 +51,7 @@ func markPlanned(s api.Status, all []notify.Fault) {
 		if inTime >= 0 {
 			plans[i] = &s.Planned[inTime]
 		} else if late >= 0 && f.Node == s.Planned[late].Node {
-			all[i].Text += fmt.Sprintf("; the planned %s has taken more than %s", s.Planned[late], limit(s.Planned[late]))
+			all[i].Text += fmt.Sprintf("; the planned %s has taken more than %s", name(s, s.Planned[late]), limit(s.Planned[late]))
 		}
 	}
 	explains := Explains(s)
@@ -68,7 +68,7 @@ func markPlanned(s api.Status, all []notify.Fault) {
 	for i, p := range plans {
 		if f := &all[i]; p != nil {
 			f.Severity, f.Planned = notify.Info, string(p.Kind)
-			f.Action = fmt.Sprintf("None. This is the planned %s. It counts as a fault if it takes more than %s.", p, limit(*p))
+			f.Action = fmt.Sprintf("None. This is the planned %s. It counts as a fault if it takes more than %s.", name(s, *p), limit(*p))
 		}
 	}
 }
@@ -87,6 +87,9 @@ func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
 			v &^= f.Blocks
 		}
 	}
+	if s.Stopped() || s.WasStopped { // a stop completes the archive, unless the archive fails
+		v &^= notify.Restore
+	}
 	return v
 }
 
@@ -94,11 +97,20 @@ func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
 func PlanNotes(s api.Status) (notes []string) {
 	all := Of(s)
 	for _, p := range s.Planned {
-		if !p.Overdue() && slices.ContainsFunc(all, func(f notify.Fault) bool { return f.Planned == string(p.Kind) && expects(s, p, f) }) {
-			notes = append(notes, fmt.Sprintf("the planned %s began %s ago, and counts as a fault after %s", p, p.Age.Round(time.Second), limit(p)))
+		isPartOfStop := p.Kind == api.PlanFence && s.Stopped() && p.Node != s.Primary
+		if !p.Overdue() && !isPartOfStop && slices.ContainsFunc(all, func(f notify.Fault) bool { return f.Planned == string(p.Kind) && expects(s, p, f) }) {
+			notes = append(notes, fmt.Sprintf("the planned %s began %s ago, and counts as a fault after %s", name(s, p), p.Age.Round(time.Second), limit(p)))
 		}
 	}
 	return notes
+}
+
+// name calls a plan by the command that began it. `cluster stop` fences every member.
+func name(s api.Status, p api.Plan) string {
+	if p.Kind == api.PlanFence && s.Stopped() && s.HasStandbys() {
+		return "cluster stop"
+	}
+	return p.String()
 }
 
 func limit(p api.Plan) string {
