@@ -1,6 +1,9 @@
 package backup
 
 import (
+	"bytes"
+	"compress/gzip"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -190,6 +193,24 @@ func TestBackupFromAnAgentThatJustStarted(t *testing.T) {
 	c.wantText(standby.Run("backup", "create").Stderr, "knows no primary")
 }
 
+func (c share) wantNoStoredSetting(text string) {
+	names, _ := filepath.Glob(c.path("holdfast/settings/*"))
+	if len(names) == 0 {
+		c.t.Error("no settings are stored")
+	}
+	for _, name := range names {
+		compressed, err := os.ReadFile(name)
+		c.must(err)
+		r, err := gzip.NewReader(bytes.NewReader(compressed))
+		c.must(err)
+		var files struct{ Data map[string][]byte }
+		c.must(json.NewDecoder(r).Decode(&files))
+		if auto := files.Data["postgresql.auto.conf"]; len(auto) == 0 || bytes.Contains(auto, []byte(text)) {
+			c.t.Errorf("%s has %q", name, auto)
+		}
+	}
+}
+
 func TestSettingsAndLostObjects(t *testing.T) {
 	c := newShare(t, clustertest.Options{})
 	c.Primary().MustRun("switchover")
@@ -205,9 +226,8 @@ func TestSettingsAndLostObjects(t *testing.T) {
 	// A setting with which no server starts must not spoil the restore.
 	primary.Exec("postgres", "ALTER SYSTEM SET shared_preload_libraries = absent")
 	c.awaitAlarm("config-invalid", true)
-	c.Eventually("a restore with the last valid settings", func() error {
-		return c.restoreElsewhere([]string{"--from", c.path("")}, "SELECT current_setting('work_mem') = '77MB'")
-	})
+	c.must(c.restoreElsewhere([]string{"--from", c.path("")}, "SELECT current_setting('work_mem') = '77MB'"))
+	c.wantNoStoredSetting("absent") // a restore to that moment would get it
 	primary.Exec("postgres", "ALTER SYSTEM RESET shared_preload_libraries")
 
 	c.load.Verify()

@@ -114,7 +114,7 @@ func (c *configCopy) store(ctx context.Context, t *term, a *archive.Archive, che
 	if st.Stored == 0 || st.Err != nil {
 		return st.Err
 	}
-	files := t.service.Postgres.ConfigFiles()
+	files := t.service.Postgres.ConfigFiles(ctx)
 	if len(files) == 0 {
 		return nil
 	}

@@ -28,8 +28,8 @@ type Postgres interface {
 	HasArchiveCommand() bool
 	// QueueForArchiver hands a file in pg_wal to the user's archive_command.
 	QueueForArchiver(name string) error
-	// ConfigFiles returns the configuration files in the data directory.
-	ConfigFiles() map[string][]byte
+	// ConfigFiles returns the last configuration files in the data directory with which Postgres could start.
+	ConfigFiles(context.Context) map[string][]byte
 }
 
 // State is the agent's latest knowledge.

@@ -73,10 +73,12 @@ func (i *Instance) SettingsStatus() reconfig.SettingsStatus { return i.settings.
 func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (reconfig.SettingsReport, error) {
 	return i.settings.ReportSettings(ctx, revision)
 }
-func (i *Instance) ConfigFiles() map[string][]byte { return i.checker.ConfigFiles() }
-func (i *Instance) ReportNodeFile(err error)       { i.checker.ReportNodeFile(err) }
-func (i *Instance) TrustsLocalTCP() bool           { return i.config.TrustsLocalTCP() }
-func (i *Instance) Rejects(from net.IP) bool       { return i.config.Rejects(from) }
+func (i *Instance) ConfigFiles(ctx context.Context) map[string][]byte {
+	return i.checker.ConfigFiles(ctx)
+}
+func (i *Instance) ReportNodeFile(err error) { i.checker.ReportNodeFile(err) }
+func (i *Instance) TrustsLocalTCP() bool     { return i.config.TrustsLocalTCP() }
+func (i *Instance) Rejects(from net.IP) bool { return i.config.Rejects(from) }
 
 // Certificates.
 

@@ -65,7 +65,7 @@ type Checker struct {
 	work               *worker.Queue
 	checkReplacedPages func()
 
-	nextConf, storedConf pgconf.Cache // as a start would have it, and as it is on disk
+	nextConf pgconf.Cache // as a start would have it
 
 	// Used only by run.
 	incarnation cluster.Incarnation // of the data directory that parsed and scanned are about
@@ -95,10 +95,8 @@ type Checker struct {
 	last         checkResult
 	nodeFile     error
 	dependencies string // see ReportDependencies
-	// validConf has the texts of the last configuration that could start, and invalidConf says
-	// that the present one cannot.
-	validConf   map[string][]byte
-	invalidConf bool
+	// The texts of the configuration that was checked last, and of the last one that could start.
+	checkedConf, validConf map[string][]byte
 }
 
 // New does no I/O.
@@ -162,7 +160,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if ck.data.HasUsableData() {
 		ck.forgetReplacedDirectory()
 		seen, s := ck.observed.Last()
-		conf := ck.nextConf.Read(ck.Env, pgconf.New(ck.Env, ck.config.UserConfig()))
+		conf := ck.readNextConf()
 		next := startcheck.NewProbe(ck.Env, conf, ck.postmaster.RunningPID())
 		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(pgconf.CheckEditedHBA(ck.Env)), ck.scan()
 		ck.noteConf(conf, invalid == "")
