@@ -28,6 +28,7 @@ const (
 	superseded            // another primary has run since
 	truncated             // the file lost the end of its WAL, as in a power cut with synchronous=NORMAL
 	unproven              // admitted only if its contents equal the replica's
+	undated               // likewise, but it may as well be newer, so only a person may give it up
 )
 
 // admit decides whether a file contains everything that the bucket does.
@@ -67,7 +68,9 @@ func admit(e evidence) verdict {
 		return unproven
 	case e.beat.Complete: // that stop raised the revision
 		return admitted
-	case own && !e.backup: // a backup has the same revision until Litestream's next checkpoint
+	case own && e.backup: // it has the same revision until Litestream's next checkpoint
+		return undated
+	case own:
 		return admitted
 	}
 	return unproven

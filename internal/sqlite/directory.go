@@ -202,6 +202,9 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 				return nil
 			case exists(m.Path):
 				err := m.admitMember(ctx, entry, catalog)
+				if errors.Is(err, errUndated) {
+					return err
+				}
 				stale := errors.Is(err, ErrRefused) || errors.Is(err, dbfile.ErrNotDatabase) || errors.Is(err, dbfile.ErrCorrupt)
 				if !stale || !d.automatic && (!errors.Is(err, errStale) || d.Exec == "") {
 					return err
@@ -272,6 +275,9 @@ func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog 
 	p, err := d.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
 	if err == nil {
 		err = d.requireEqual(ctx, p)
+	}
+	if errors.Is(err, ErrRefused) && v == undated {
+		return refuseUndated(d.shown)
 	}
 	if errors.Is(err, ErrRefused) && v == truncated {
 		return classified{err, errStale}

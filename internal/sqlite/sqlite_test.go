@@ -37,7 +37,7 @@ func TestAdmit(t *testing.T) {
 		"WAL reused":                  {func(e *evidence) { e.wal.Salt++ }, admitted},
 		"power cut":                   {func(e *evidence) { e.wal.Frames-- }, truncated},
 		"older backup":                {func(e *evidence) { e.marker.Revision-- }, unproven},
-		"recent backup":               {func(e *evidence) { e.wal.Salt, e.backup = 0, true }, unproven},
+		"recent backup":               {func(e *evidence) { e.wal.Salt, e.backup = 0, true }, undated},
 		"vacuumed after a clean stop": {func(e *evidence) { e.wal.Salt, e.backup, e.beat.Complete = 0, true, true }, admitted},
 		"copy with a shorter WAL":     {func(e *evidence) { e.node = "b"; e.wal.Frames-- }, unproven},
 		"copy without the WAL":        {func(e *evidence) { e.node, e.wal.Salt = "b", 0 }, unproven},

@@ -19,6 +19,7 @@ var (
 	errSuperseded = errors.New("superseded")
 	errRunning    = errors.New("is running")
 	errStale      = errors.New("stale copy")
+	errUndated    = errors.New("copy of unknown age")
 	errForeign    = errors.New("another file is at the path")
 	errEmptyFile  = errors.New("the file is empty")
 	errChanged    = errors.New("another primary was active during the start: try again")
@@ -27,6 +28,11 @@ var (
 func (n *node) supersededBy(e *replica.Epoch) error {
 	return refuse("%s is %w by epoch %d on %s. The file is kept, with any commits that were not replicated; `holdfast sqlite follow --rejoin` sets it aside and makes this host a standby",
 		n.shown, errSuperseded, e.Number, e.Host)
+}
+
+func refuseUndated(path string) error {
+	return classified{refuse("%s is a copy that differs from the replica. The last run did not stop cleanly, so holdfast cannot tell which is newer. "+
+		"To continue with this file, run `holdfast sqlite replicate` once with --force and --exec true. If it is a stale copy, move it away to restore the replica", path), errUndated}
 }
 
 // replicate becomes the primary, unless another one is running.
@@ -127,9 +133,12 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return errChanged
 	}
 	if v != admitted {
-		if err := n.disk.requireEqual(ctx, latest); errors.Is(err, ErrRefused) && e.marker.Database != "" {
+		switch err := n.disk.requireEqual(ctx, latest); {
+		case errors.Is(err, ErrRefused) && v == undated:
+			return refuseUndated(n.shown)
+		case errors.Is(err, ErrRefused) && e.marker.Database != "":
 			return classified{err, errStale}
-		} else if err != nil {
+		case err != nil:
 			return err
 		}
 	}

@@ -199,6 +199,31 @@ func TestCrashOfARestoredPrimary(t *testing.T) {
 	s.restored().exec("INSERT INTO t (value) SELECT user_version FROM pragma_user_version").has("a b -7 ")
 }
 
+// A copy can also be newer than the replica, so `run` must not replace it by itself.
+func TestVacuumedCopyAfterACrashIsKept(t *testing.T) {
+	for _, layout := range []string{"file", "directory"} {
+		t.Run(layout, func(t *testing.T) {
+			testenv.SkipUnlessLong(t)
+			s := onDirectory(t)
+			a := s.host().insert("a")
+			path, restored := a.db, s.restored
+			if layout == "directory" {
+				path, restored = filepath.Dir(a.db), a.restoredDirectory
+			}
+			run := []string{"run", path, a.url, "--exec", "sleep 100"}
+			a.start(run...).healthy().kill()
+			vacuumed := s.host().db
+			a.insert("b").exec("VACUUM INTO '" + vacuumed + "'")
+			s.check(os.RemoveAll(a.db + "-wal"))
+			s.copyFiles(vacuumed, a.db)
+			a.run(4, "cannot tell which is newer", run...)
+			a.run(0, "complete=true", "replicate", path, a.url, "--force", "--exec", "true")
+			restored().has("a b ")
+			a.start(run...).healthy().has("a b ")
+		})
+	}
+}
+
 func TestRecentRestoreInADirectoryAfterACrash(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
