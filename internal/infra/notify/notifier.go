@@ -72,6 +72,7 @@ type saved struct {
 	At       time.Time `json:"at"`
 	Told     []Record  `json:"told"`
 	Failures []Failure `json:"failures"`
+	Since    time.Time `json:"since,omitzero"` // see Notifier.Since
 }
 
 // New returns a notifier that has not started. Without its file, it may repeat a message.
@@ -92,7 +93,7 @@ func New(o Options, s Settings) *Notifier {
 			n.failures[f.Receiver] = f
 		}
 		n.tracker.learned = false
-		n.settings = s // it was notifying before this start
+		n.settings, n.since = s, x.Since // it was notifying before this start
 	}
 	n.Configure(s)
 	return n
@@ -119,7 +120,7 @@ func (n *Notifier) Configure(s Settings) {
 	signal(n.configured)
 }
 
-// Since returns when notifications were turned on, or the zero time if that was before a restart.
+// Since returns when notifications were turned on, also before a restart. It is zero if an earlier release did that.
 func (n *Notifier) Since() time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -249,7 +250,7 @@ func (n *Notifier) save(ctx context.Context) {
 		case <-n.changed:
 		}
 		r := n.Report()
-		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures}) // plain fields cannot fail
+		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures, n.Since()}) // plain fields cannot fail
 		if err := atomicfile.Write(n.File, text, 0o600); err != nil {
 			n.Log.Warn("cannot save which notifications were sent", "error", err)
 		}

@@ -359,7 +359,7 @@ func TestSince(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	go n.save(ctx)
-	if wait.Until(ctx, time.Millisecond, func() bool { return New(o, on).Since().IsZero() }) != nil {
-		t.Error("a restart skips earlier events")
+	if wait.Until(ctx, time.Millisecond, func() bool { return New(o, on).Since().Equal(since) }) != nil {
+		t.Error("a restart changes which events are old news")
 	}
 }
