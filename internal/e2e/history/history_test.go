@@ -43,6 +43,7 @@ type history struct {
 	newPGBin           string        // for a major upgrade
 	installation       atomic.Pointer[installation]
 	serial             atomic.Int64
+	limitsDiffer       atomic.Bool // primary-limit has run, and nothing undoes it
 
 	writing     context.Context
 	stopWriting context.CancelFunc

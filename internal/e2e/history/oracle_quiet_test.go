@@ -16,7 +16,8 @@ func (h *history) checkQuiet() {
 			if e.Cause != "" { // planned work may have begun what a later fault keeps up
 				seen.to = m.at
 			}
-			if e.Severity != notify.Info && e.State != notify.Resolved && !h.calendar.troubled(seen) {
+			excused := h.calendar.troubled(seen) || e.Kind == "limits-inherited" && h.limitsDiffer.Load()
+			if e.Severity != notify.Info && e.State != notify.Resolved && !excused {
 				failf(quiet, "%s was seen at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
 			}
 		}
