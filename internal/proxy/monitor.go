@@ -74,6 +74,8 @@ func (p *proxy) unhealthy(s routerState) string {
 	switch {
 	case problem != "":
 		return problem
+	case s.wentBack != nil:
+		return fmt.Sprintf("cannot use the agent of primary %s: %v; %s", s.top.primary, s.wentBack, p.resetAdvice())
 	case !slices.Contains(s.connected, s.top.primary):
 		return "the agent of primary " + s.top.primary + " is unreachable; connections still go there"
 	case s.top.writesFail != "":
@@ -154,8 +156,12 @@ func (p *proxy) staleHint() string {
 	defer p.router.mu.Unlock()
 	for _, a := range p.router.agents {
 		if _, stale := errors.AsType[staleError](a.err); (stale || errors.Is(a.err, errNotMember)) && p.router.top.primary == "" {
-			return fmt.Sprintf("if the cluster was created again, stop the proxy and delete %s", p.o.StateFile)
+			return p.resetAdvice()
 		}
 	}
 	return "see `holdfast status` on a member"
+}
+
+func (p *proxy) resetAdvice() string {
+	return "if the cluster was created again or went back to disk images, stop the proxy and delete " + p.o.StateFile
 }

@@ -235,6 +235,16 @@ func TestFailoverResetsHoldsAndNeverReplays(t *testing.T) {
 	}
 }
 
+func TestClusterThatWentBackIsNamed(t *testing.T) {
+	t.Parallel()
+	b := newTestbed(t)
+	b.start()
+	b.b.believe(2, "b")
+	b.expect(b.dial(sslRequest()), "b")
+	b.b.believe(1, "a")
+	b.await(b.b, func(p api.Proxy) bool { return strings.Contains(p.Problem, "has seen epoch 2; if the cluster") })
+}
+
 func TestPrimaryWithoutMajorityIsNotBelieved(t *testing.T) {
 	t.Parallel()
 	b := newTestbed(t)

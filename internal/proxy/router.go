@@ -234,6 +234,7 @@ type routerState struct {
 	sessions  map[portKind]int
 	connected []string // members whose agents are heard
 	resets    int
+	wentBack  error // why the primary's own agent is not believed, if it reports an earlier term
 }
 
 func (r *router) state() routerState {
@@ -243,6 +244,9 @@ func (r *router) state() routerState {
 	for _, a := range r.agents {
 		if a.err == nil && !slices.Contains(s.connected, a.node) {
 			s.connected = append(s.connected, a.node)
+		}
+		if _, stale := errors.AsType[staleError](a.err); stale && a.node == r.top.primary {
+			s.wentBack = a.err
 		}
 	}
 	return s

@@ -21,6 +21,7 @@ var _ = register(operation{name: "revert-host", kind: fault, claims: aCopy | mem
 // in a new archive, as the manual says.
 var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, claims: everything, run: func(a *act) func() {
 	url := a.archiveURL()
+	atImage, _ := a.status()
 	images := a.imageAll()
 	imaged := time.Now()
 	each(a.members(), (*member).boot)
@@ -29,11 +30,15 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 	a.fillSegments(a.pick(2))
 	archived := time.Now()
 	a.awaitArchived()
+	atRevert, _ := a.status()
 	each(a.members(), (*member).cutPower)
 	each(a.members(), func(m *member) { m.revert(images[m.Name()]) })
 	reverted := time.Now()
 	a.reverted = true
 	each(a.members(), (*member).boot)
+	if a.proxy != nil && atRevert.Epoch > atImage.Epoch {
+		a.resetProxy()
+	}
 	if a.awaitWrites(); choose(a, false, true) {
 		a.holdfast("switchover", "--yes")
 	}

@@ -7,6 +7,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"syscall"
 	"testing"
 
 	pgdriver "github.com/holdfast-db/holdfast/internal/lab/driver/pg"
@@ -125,14 +126,27 @@ func (h *history) startProxy() {
 		return err
 	})
 	must(h.client.Put(h.ctx, "/tmp/proxy/proxy.yaml", []byte(file), 0o600))
+	h.launchProxy()
+	h.startWriter(pooled, nil)
+	h.startWriter(unpooled, nil)
+}
+
+// resetProxy makes the proxy forget the epochs that it has seen, as the manual says.
+func (h *history) resetProxy() {
+	must(h.proxy.Signal(int(syscall.SIGKILL)))
+	<-h.proxy.Done()
+	_, err := h.run(h.client, "find", "/tmp/proxy", "-type", "f", "!", "-name", "proxy.yaml", "-delete")
+	must(err)
+	h.launchProxy()
+}
+
+func (h *history) launchProxy() {
 	log := h.logFile("proxy.log")
 	var err error
 	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: currentBuild, Dir: "/tmp/proxy", Env: environment(h.client), Stdout: log, Stderr: log,
 		Args: []string{"proxy", "--config", "proxy.yaml", "--state", ".", "--pool", "--listen", "127.0.0.1:" + pooledPort, "--direct-listen", "127.0.0.1:" + unpooledPort}})
 	must(err)
 	h.await(recovery, "the proxy", func() error { _, err := h.query(h.pooledLogin(appDatabase), "SELECT 1"); return err })
-	h.startWriter(pooled, nil)
-	h.startWriter(unpooled, nil)
 }
 
 // buildDir returns a directory that the hosts can read. Go's cache makes a second build short.
