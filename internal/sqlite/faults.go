@@ -179,7 +179,7 @@ func (s situation) observation() notify.Observation {
 		}
 		gone := !p.Live(p.age) || p.Role == rolePrimary && s.health.has(replica.AlarmNoPrimary)
 		if !gone {
-			r.Status, r.Active = p.Status, p.Active
+			r.Status, r.Active, r.Pending = p.Status, p.Active, p.Pending
 		}
 		// Without the bucket, waiting for a turn would show nothing.
 		if !gone && !s.cutOff() && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {

@@ -237,6 +237,9 @@ func gist(n replica.Notifier) string {
 	for _, r := range n.Told {
 		parts = append(parts, r.ID+r.Fault.Key+string(r.To.Channel))
 	}
+	for _, p := range n.Pending {
+		parts = append(parts, fmt.Sprint(p))
+	}
 	for _, f := range n.Failures {
 		parts = append(parts, fmt.Sprint(f.Channel, f.Serious()))
 	}

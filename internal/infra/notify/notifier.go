@@ -116,6 +116,7 @@ func (n *Notifier) Configure(s Settings) {
 	}
 	n.settings, n.tracker.repeat = s, s.repeat()
 	maps.DeleteFunc(n.failures, func(to Receiver, _ Failure) bool { return !slices.Contains(s.Receivers(), to) })
+	maps.DeleteFunc(n.tracker.dueSince, func(k recordKey, _ time.Time) bool { return !slices.Contains(s.Receivers(), k.to) })
 	n.reportFailures()
 	signal(n.configured)
 }
@@ -139,7 +140,7 @@ func (n *Notifier) Report() Report {
 		r.PingWithheld = n.tracker.seen.Unhealthy
 	}
 	if time.Since(n.tracker.now) < 4*Interval {
-		r.Active = n.tracker.active()
+		r.Active, r.Pending = n.tracker.active(), n.tracker.pending()
 	}
 	r.Failures, r.Told = n.sortedFailures(), n.tracker.records(time.Now())
 	return r

@@ -64,8 +64,9 @@ type Observation struct {
 // Report is what a host shares with the others.
 type Report struct {
 	Status
-	Active []string `json:"active,omitempty"` // the keys of the faults that it sees
-	Told   []Record `json:"told,omitempty"`
+	Active  []string  `json:"active,omitempty"` // the keys of the faults that it sees
+	Told    []Record  `json:"told,omitempty"`
+	Pending []Pending `json:"pending,omitempty"`
 }
 
 // Record is the last message about one fault to one receiver.
@@ -109,7 +110,6 @@ const (
 	Interval = 5 * time.Second
 
 	pingEvery   = 30 * time.Second
-	turn        = Interval * 3 / 2 // by then a host has seen the record of the one before it
 	endQuiet    = Interval * 5 / 2
 	changeQuiet = time.Minute
 	maxChanges  = 3
@@ -290,35 +290,12 @@ func (t *tracker) due(to Receiver) []Notice {
 		if t.dueSince[k].IsZero() {
 			t.dueSince[k] = t.now
 		}
-		if t.now.Sub(t.dueSince[k]) >= t.rank(to)*turn {
+		if t.hasTurn(k) {
 			ready = append(ready, incidents[key])
 		}
 	}
 	slices.SortStableFunc(ready, func(a, b []Notice) int { return mostUrgent(b).urgency() - mostUrgent(a).urgency() })
 	return slices.Concat(ready...)
-}
-
-// rank counts the hosts whose turn with a receiver comes first.
-func (t *tracker) rank(to Receiver) (n time.Duration) {
-	for _, peer := range t.seen.Before {
-		if slices.Contains(peer.Receivers, to) {
-			n++
-		}
-	}
-	return n
-}
-
-// retryAt returns when to try again. After the first attempts each host has its own third of
-// retryEvery, so that they do not all deliver at once when the receiver is back.
-func (t *tracker) retryAt(to Receiver, attempts int, now time.Time) time.Time {
-	if attempts < 3 {
-		return now
-	}
-	at := now.Truncate(retryEvery).Add(t.rank(to)*retryEvery/3 - Interval/2)
-	for !at.After(now) {
-		at = at.Add(retryEvery)
-	}
-	return at
 }
 
 func (n Notice) urgency() int {

@@ -20,6 +20,8 @@ type world struct {
 	unhealthy  string
 	only, text string
 	dead, cut  [3]bool // the host is off; it cannot reach the receiver
+	hangs      bool    // a host that cannot reach the receiver does not report that
+	blind      [3]int  // the number of observations in which a host does not see the faults yet
 	attempts   [3]int
 	retryAt    [3]time.Time
 	got        []string
@@ -41,7 +43,10 @@ func (w *world) run(d time.Duration) string {
 		w.elapsed += Interval
 		var reports [3]Report // all look at the same moment, before any has sent
 		for i, t := range w.hosts {
-			reports[i] = Report{Status{Receivers: []Receiver{hook, uptime}}, t.active(), t.records(w.clock(i))}
+			reports[i] = Report{Status{Receivers: []Receiver{hook, uptime}}, t.active(), t.records(w.clock(i)), t.pending()}
+			if w.attempts[i] > 0 && !w.hangs {
+				reports[i].Failures = []Failure{{Receiver: hook}}
+			}
 		}
 		for i := range w.hosts {
 			if !w.dead[i] {
@@ -56,6 +61,10 @@ func (w *world) step(i int, reports [3]Report) {
 	o := Observation{Silent: w.silent, Only: w.only, Unhealthy: w.unhealthy}
 	for _, key := range w.faults {
 		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Event: key == "event"})
+	}
+	if w.blind[i] > 0 {
+		o.Faults = nil
+		w.blind[i]--
 	}
 	for j, r := range reports {
 		if !w.dead[j] && j < i {
@@ -124,6 +133,28 @@ func TestAnotherHostTakesOver(t *testing.T) {
 	w.faults, w.dead[0], w.dead[2] = nil, true, true
 	w.want(t, time.Minute, "disk resolved")
 	w.dead[0], w.dead[2] = false, false
+	w.want(t, time.Hour, "")
+}
+
+// A host that has just started sees a fault later than the others, so their turns can coincide.
+func TestHostsThatSeeAFaultAtDifferentTimesTellItOnce(t *testing.T) {
+	const delays = 6
+	for n := range delays * delays * delays {
+		blind := [3]int{n % delays, n / delays % delays, n / delays / delays}
+		for cut := range 7 { // a bit for each host, and never all three
+			w := sickWorld("disk")
+			w.blind, w.cut = blind, [3]bool{cut&1 != 0, cut&2 != 0, cut&4 != 0}
+			if got := w.run(time.Minute); got != "disk firing" {
+				t.Errorf("blind for %v, cut off %v: got %q", blind, w.cut, got)
+			}
+		}
+	}
+}
+
+func TestAHostThatNeverDeliversHoldsNothingBack(t *testing.T) {
+	w := sickWorld("disk")
+	w.cut[0], w.hangs = true, true
+	w.want(t, 30*time.Second, "disk firing")
 	w.want(t, time.Hour, "")
 }
 
