@@ -186,8 +186,8 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
 			"All other members are removed; add new ones with `holdfast cluster join`.\n\n" +
 			"It refuses while another member's Postgres shows signs of life, or a primary writes to the archive. If the\n" +
-			"agent stops or a member returns before this node is promoted, the recovery is rolled back. After that it is\n" +
-			"final, even if no client has connected yet.",
+			"agent stops or a member returns before this node is about to accept writes, the recovery is rolled back.\n" +
+			"After that it is final, even if no client has connected yet.",
 		Example: "  holdfast cluster recover",
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")

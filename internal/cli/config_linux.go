@@ -19,8 +19,8 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 		Use:   "reload",
 		Short: "Apply changes in node.yaml without a restart",
 		Long: "Make the agent on this host read its node.yaml again. Changes to postgres.settings, postgres.hba,\n" +
-			"postgres.slot_cap and replay apply without closing sessions. Changes that need a restart are listed.\n" +
-			"Hooks and certificates are reloaded too. If the file has an error, nothing changes.",
+			"postgres.slot_cap, replay, archive, hooks, notify, page_check and certificates apply without closing\n" +
+			"sessions. Changes that need a restart are listed. If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
