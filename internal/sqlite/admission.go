@@ -17,7 +17,12 @@ type evidence struct {
 	empty    bool // the file has no tables of its own
 	locked   bool // another process has the write lock
 	backup   bool // the file was made by `.backup`, VACUUM INTO or Restore
+
+	overwritten bool // while this host had it open
 }
+
+// ownEpoch reports whether this host began the current epoch.
+func (e evidence) ownEpoch() bool { return e.current != nil && e.current.Node == e.node }
 
 type verdict int
 
@@ -29,6 +34,7 @@ const (
 	truncated             // the file lost the end of its WAL, as in a power cut with synchronous=NORMAL
 	unproven              // admitted only if its contents equal the replica's
 	undated               // likewise, but it may as well be newer, so only a person may give it up
+	overwritten           // like unproven, but it may mix a copy with later commits
 )
 
 // admit decides whether a file contains everything that the bucket does.
@@ -45,7 +51,7 @@ func admit(e evidence) verdict {
 		}
 		return unproven
 	}
-	own := e.current.Node == e.node
+	own := e.ownEpoch()
 	switch {
 	case marked && e.marker.Database != e.current.Database:
 		return otherDatabase
@@ -57,6 +63,8 @@ func admit(e evidence) verdict {
 		return otherDatabase
 	case e.marker.Epoch < e.current.Number:
 		return superseded
+	case e.overwritten:
+		return overwritten
 	case e.marker.Revision < e.beat.Revision:
 		return unproven
 	case e.wal.Includes(e.uploaded):

@@ -127,24 +127,6 @@ func (d *database) install(file string) error {
 	return renameNew(file, d.Path)
 }
 
-func (d *database) inspect(ctx context.Context, e *evidence) error {
-	if e.current != nil && e.current.Node == d.dir.Node && hasForeignWAL(d.Path, e.beat.Checkpoint) {
-		return classified{refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), errForeign}
-	}
-	header, _ := dbfile.ReadHeader(d.Path) // Open explains a file that cannot be read
-	db, err := dbfile.Open(ctx, d.Path)
-	if err != nil {
-		return err
-	}
-	defer db.Close()
-	e.marker, err = db.Marker()
-	e.empty = db.Empty()
-	e.wal, _ = db.WAL() // a file without a WAL proves nothing
-	e.locked = db.Writer().Open
-	e.backup = header.Copied && e.wal.Frames == 0
-	return err
-}
-
 func (d *database) stagedEnd(ctx context.Context) (replica.Position, bool) {
 	db, err := dbfile.Open(ctx, d.Path)
 	if err != nil {

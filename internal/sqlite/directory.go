@@ -199,7 +199,7 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 			case d.Force && d.dir.Role == roleStandby && m.dir.Updating:
 				return refuse("%s is a torn standby: run without --force to restore it again", m.Path)
 			case d.Force:
-				return nil
+				return m.checkWAL(m.memberEvidence(entry, catalog))
 			case exists(m.Path):
 				err := m.admitMember(ctx, entry, catalog)
 				if errors.Is(err, errUndated) {
@@ -255,13 +255,19 @@ func (d *directory) belongsTo(ctx context.Context, name, database string) bool {
 	return d.memberFile(name).inspect(ctx, &e) == nil && e.marker.Database == streamOf(database, name, 0).Database
 }
 
-// admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
-func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
+// memberEvidence returns what the catalog knows about one file.
+func (d *database) memberEvidence(entry dbfile.Entry, catalog evidence) evidence {
 	e := evidence{current: streamOf(catalog.marker.Database, entry.Name, entry.Stream), uploaded: entry.WAL, node: d.dir.Node}
 	e.beat = replica.Heartbeat{State: replica.Running, Revision: entry.Revision, Checkpoint: entry.Checkpoint, Complete: catalog.beat.Complete}
-	if catalog.current != nil && catalog.current.Node == catalog.node {
+	if catalog.ownEpoch() {
 		e.current.Node = e.node
 	}
+	return e
+}
+
+// admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
+func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog evidence) error {
+	e := d.memberEvidence(entry, catalog)
 	if err := d.inspect(ctx, &e); err != nil {
 		return err
 	}
@@ -274,10 +280,7 @@ func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog 
 	}
 	p, err := d.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
 	if err == nil {
-		err = d.requireEqual(ctx, p)
-	}
-	if errors.Is(err, ErrRefused) && v == undated {
-		return refuseUndated(d.shown)
+		err = d.adviseOn(v, d.requireEqual(ctx, p))
 	}
 	if errors.Is(err, ErrRefused) && v == truncated {
 		return classified{err, errStale}

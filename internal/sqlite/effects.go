@@ -117,7 +117,7 @@ func (w localWriter) inPlace() error {
 	if !w.dir.inPlace() {
 		return fmt.Errorf("%s %w", w.dir.path(""), errStateLost)
 	}
-	w.db.CheckOverwritten()
+	w.checkOverwritten()
 	_, err := w.db.WAL()
 	if err == nil && w.monitor != nil {
 		err = w.monitor.files.inPlace()

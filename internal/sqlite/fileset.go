@@ -390,7 +390,7 @@ func (s *fileSet) salvage(ctx context.Context, patience time.Duration) error {
 	}
 	s.scan(ctx, scanLast)
 	intact := slices.DeleteFunc(s.list(), func(f *member) bool {
-		f.db.CheckOverwritten()
+		f.checkOverwritten()
 		_, err := f.db.WAL()
 		return err != nil
 	})

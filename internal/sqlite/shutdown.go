@@ -85,7 +85,9 @@ func (p *primary) shutDown(why ending) error {
 	if why.handBack && otherWriter {
 		err = cmp.Or(err, errors.New("another program has it open"))
 	}
-	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); err != nil {
+	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); errors.Is(err, dbfile.ErrReplaced) {
+		return fmt.Errorf("the last commits could not be uploaded: %w", err)
+	} else if err != nil {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)

@@ -36,6 +36,7 @@ func TestAdmit(t *testing.T) {
 		"unreplicated commits":        {func(e *evidence) { e.wal.Frames++ }, admitted},
 		"WAL reused":                  {func(e *evidence) { e.wal.Salt++ }, admitted},
 		"power cut":                   {func(e *evidence) { e.wal.Frames-- }, truncated},
+		"overwritten":                 {func(e *evidence) { e.overwritten = true }, overwritten},
 		"older backup":                {func(e *evidence) { e.marker.Revision-- }, unproven},
 		"recent backup":               {func(e *evidence) { e.wal.Salt, e.backup = 0, true }, undated},
 		"vacuumed after a clean stop": {func(e *evidence) { e.wal.Salt, e.backup, e.beat.Complete = 0, true, true }, admitted},

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -28,11 +27,6 @@ var (
 func (n *node) supersededBy(e *replica.Epoch) error {
 	return refuse("%s is %w by epoch %d on %s. The file is kept, with any commits that were not replicated; `holdfast sqlite follow --rejoin` sets it aside and makes this host a standby",
 		n.shown, errSuperseded, e.Number, e.Host)
-}
-
-func refuseUndated(path string) error {
-	return classified{refuse("%s is a copy that differs from the replica. The last run did not stop cleanly, so holdfast cannot tell which is newer. "+
-		"To continue with this file, run `holdfast sqlite replicate` once with --force and --exec true. If it is a stale copy, move it away to restore the replica", path), errUndated}
 }
 
 // replicate becomes the primary, unless another one is running.
@@ -115,6 +109,9 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return refuse("%s was replicated to another URL than %s: check the URL, or give --force to replicate there from now on", n.shown, n.replica.URL())
 	case superseded:
 		n.joined.Store(true)
+		if h.Current.Node == n.dir.Node {
+			return refuse("%s is a stale copy, which is %w by this host's epoch %d: move it away to restore the replica, or give --force once to make it the newest state", n.shown, errSuperseded, h.Current.Number)
+		}
 		return n.supersededBy(h.Current)
 	}
 	if err := n.requireDown(ctx, h.Newest); err != nil {
@@ -133,9 +130,9 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return errChanged
 	}
 	if v != admitted {
-		switch err := n.disk.requireEqual(ctx, latest); {
-		case errors.Is(err, ErrRefused) && v == undated:
-			return refuseUndated(n.shown)
+		switch err := n.adviseOn(v, n.disk.requireEqual(ctx, latest)); {
+		case errors.Is(err, errUndated):
+			return err
 		case errors.Is(err, ErrRefused) && e.marker.Database != "":
 			return classified{err, errStale}
 		case err != nil:
@@ -197,18 +194,6 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 	}
 	err = n.disk.inspect(ctx, &e)
 	return e, latest, err
-}
-
-// hasForeignWAL reports whether the file has a WAL, but is not in WAL mode or is older than the last known checkpoint.
-func hasForeignWAL(path string, checkpointed int64) bool {
-	if wal, err := os.Stat(path + "-wal"); err != nil || wal.Size() == 0 {
-		return false
-	}
-	if header, err := dbfile.ReadHeader(path); err == nil && !header.WALMode {
-		return true
-	}
-	revision, err := dbfile.CheckpointedRevision(path) // fails on a half-done checkpoint, which the WAL repairs
-	return err == nil && revision < checkpointed
 }
 
 // requireDown watches the heartbeat of e until it has expired, and fails if the owner is running.

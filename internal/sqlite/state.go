@@ -28,6 +28,8 @@ const (
 	stateFile     = "state.json"
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
+	// overwrittenFile is empty. Every release removes it with Litestream's local files, because of its prefix.
+	overwrittenFile = "epoch-overwritten"
 
 	roleStarting = replica.RoleStarting
 	rolePrimary  = replica.RolePrimary

@@ -25,7 +25,7 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 		staged := p.lastStaged(e.Number)
 		last, end = uint64(staged.MaxTXID), dbfile.PositionOf(staged)
 		wal, err := p.db.WAL()
-		return err == nil && last >= txid && wal.Includes(end)
+		return err == nil && last >= txid && wal.Includes(end) && !p.wasOverwritten()
 	}
 	pinned := continuous() && p.db.Retain(e.Database, e.Number) == nil
 	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {

@@ -87,7 +87,7 @@ func (m *monitor) upload(ctx context.Context) {
 
 func (u *uploader) start(ctx context.Context) {
 	u.sample()
-	u.p.db.CheckOverwritten()
+	u.p.checkOverwritten()
 	var idle bool
 	u.update(func() { idle = len(u.tracker.pending) == 0 })
 	now := time.Now()

@@ -169,9 +169,14 @@ func CheckpointedRevision(path string) (revision int64, err error) {
 }
 
 // CheckpointedMarker returns the marker of a file without its WAL, and changes neither.
-func CheckpointedMarker(path string) (m Marker, err error) {
+func CheckpointedMarker(path string) (Marker, error) { return markerOf(path, "immutable=1&mode=ro") }
+
+// PeekMarker returns the marker of a file with its WAL. Unlike a DB, it ends without a checkpoint.
+func PeekMarker(path string) (Marker, error) { return markerOf(path, "mode=ro") }
+
+func markerOf(path, query string) (m Marker, err error) {
 	d := &DB{path: path}
-	if d.pool, err = connect(path, "immutable=1&mode=ro"); err != nil {
+	if d.pool, err = connect(path, query); err != nil {
 		return m, err
 	}
 	defer d.Close()

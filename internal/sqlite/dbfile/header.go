@@ -9,7 +9,7 @@ import (
 
 // Header is what the first bytes of a database file say about its origin.
 type Header struct {
-	WALMode bool
+	Rollback bool // the journal mode is not WAL
 	// Copied means that one transaction wrote the file, as `.backup` and VACUUM INTO do, and that it has neither grown nor been marked since.
 	Copied bool
 }
@@ -25,7 +25,7 @@ func ReadHeader(path string) (Header, error) {
 	if _, err := io.ReadFull(f, header[:]); err != nil {
 		return Header{}, fmt.Errorf("read the header of %s: %w", path, err)
 	}
-	return Header{WALMode: header[journalMode] == 2, Copied: be32(header[changeCounter:]) == 1}, nil
+	return Header{Rollback: header[journalMode] != 2, Copied: be32(header[changeCounter:]) == 1}, nil
 }
 
 // MarkCopied makes Header.Copied true for a file that no program has open.

@@ -69,6 +69,9 @@ func (d *DB) CheckOverwritten() {
 	}
 }
 
+// Overwritten reports whether CheckOverwritten has noticed a change.
+func (d *DB) Overwritten() bool { return d.overwritten.Load() }
+
 // checkpointState also reports whether no checkpoint is under way or was cut short. The caller holds d.watchMu.
 func (d *DB) checkpointState() (s checkpointState, idle bool) {
 	var data [indexSize]byte

@@ -1,0 +1,132 @@
+package sqlite
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// checkpointed is a primary with the rows "a b". Its backup lacks "b", which one checkpoint has moved out of the WAL.
+type checkpointed struct {
+	*host
+	path, backup string
+	restore      func(flags ...string) *host
+}
+
+func withCheckpointedPrimary(t *testing.T, test func(a checkpointed)) {
+	for _, layout := range []string{"file", "directory"} {
+		t.Run(layout, func(t *testing.T) {
+			if layout == "directory" {
+				testenv.SkipUnlessLong(t)
+			}
+			s := onDirectory(t)
+			h := s.host().insert("a").exec("CREATE TABLE ballast AS SELECT zeroblob(5000000) x")
+			a := checkpointed{host: h, path: h.db, backup: s.host().db, restore: s.restored}
+			if layout == "directory" {
+				a.path, a.restore = filepath.Dir(h.db), h.restoredDirectory
+			}
+			a.start(a.replicating("sleep 100")...).healthy()
+			s.check(exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), "-cmd", ".timeout 5000", a.db, ".backup '"+a.backup+"'").Run())
+			before := a.walHeader()
+			a.insert("b").exec("UPDATE ballast SET x = printf('%.*c', 5000000, 'x')")
+			s.await("a checkpoint", func() bool { return !bytes.Equal(a.walHeader(), before) })
+			a.exec("CREATE TABLE later (x)")
+			s.await("the upload", func() bool {
+				db := a.restore().open("ro")
+				defer func() { _ = db.Close() }()
+				_, err := db.ExecContext(t.Context(), "SELECT * FROM later")
+				return err == nil
+			})
+			test(a)
+		})
+	}
+}
+
+func (a checkpointed) replicating(application string, flags ...string) []string {
+	return append([]string{"replicate", a.path, a.url, "--exec", application}, flags...)
+}
+
+func (a checkpointed) walHeader() []byte {
+	wal, err := os.ReadFile(a.db + "-wal")
+	a.check(err)
+	return wal[:32]
+}
+
+func (a checkpointed) remove(suffixes ...string) {
+	for _, suffix := range suffixes {
+		a.check(os.RemoveAll(a.db + suffix))
+	}
+}
+
+func TestRestartAfterAnOverwrite(t *testing.T) {
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.copyFiles(a.backup, a.db)
+		a.answers("/health", 503, "overwritten")
+		a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+		a.exits(130, "could not be uploaded")
+		a.run(4, "was overwritten", a.replicating("true")...)
+		a.run(4, "was overwritten", a.replicating("true")...)
+		a.remove("", "-wal", "-shm")
+		a.start(a.replicating("sleep 100")...).healthy().has("a b ")
+
+		a.kill()
+		a.insert("c").run(0, "complete=true", a.replicating("true")...)
+		a.restore().has("a b c ")
+	})
+}
+
+func TestBackupBesideANewerWAL(t *testing.T) {
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.kill()
+		a.copyFiles(a.backup, a.db)
+		a.run(4, "would corrupt", a.replicating("true")...)
+		a.run(4, "would corrupt", a.replicating("true", "--force")...)
+		a.restore().has("a b ")
+		a.remove("-wal", "-shm")
+		a.run(0, "complete=true", a.replicating("true", "--force")...)
+		a.restore().has("a ")
+	})
+}
+
+// Nothing shows that this file is a copy, so it becomes the database. The replica must then equal it.
+func TestChangedBackupBesideANewerWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.kill()
+		(&host{site: a.site, db: a.backup}).exec("PRAGMA user_version=1")
+		a.copyFiles(a.backup, a.db)
+		a.run(0, "complete=true", a.replicating("true")...)
+		a.restore().has(a.rows())
+	})
+}
+
+func TestChangeOfModeAfterACrashLosesNothing(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.signalLitestream(syscall.SIGSTOP)
+		a.insert("c").kill()
+		a.check(os.Chmod(a.db, 0o600))
+		a.start("run", a.path, a.url, "--exec", "sleep 100").healthy().has("a b c ")
+		a.stop()
+		a.restore().has("a b c ")
+	})
+}
+
+func TestBackupFromAnEarlierEpoch(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a, backup := s.host().insert("a"), s.host().db
+	a.once(0, "complete=true")
+	s.copyFiles(a.db, backup)
+	a.insert("b").once(0, "epoch=2")
+	s.copyFiles(backup, a.db)
+	s.check(os.Remove(a.db + "-wal"))
+	a.once(4, "--force")
+	a.once(0, "complete=true", "--force")
+	s.restored().has("a ")
+}

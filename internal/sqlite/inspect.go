@@ -1,0 +1,97 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// This file tells a primary's own file from a copy that was put in its place.
+
+// inspect fills in what the file says about itself. It may checkpoint the file.
+func (d *database) inspect(ctx context.Context, e *evidence) error {
+	if err := d.checkWAL(*e); err != nil {
+		return err
+	}
+	header, _ := dbfile.ReadHeader(d.Path) // Open explains a file that cannot be read
+	db, err := dbfile.Open(ctx, d.Path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	e.marker, err = db.Marker()
+	e.empty = db.Empty()
+	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	e.locked = db.Writer().Open
+	e.backup = header.Copied && e.wal.Frames == 0
+	e.overwritten = e.ownEpoch() && d.wasOverwritten()
+	return err
+}
+
+// checkWAL refuses a file that its WAL does not belong to. If that is only in doubt, it keeps the
+// epoch from resuming. It must precede any checkpoint, which would merge the two.
+func (d *database) checkWAL(e evidence) error {
+	if !e.ownEpoch() || fileSize(d.Path+"-wal") == 0 {
+		return nil
+	}
+	header, _ := dbfile.ReadHeader(d.Path)
+	foreign := classified{refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), errForeign}
+	file, err := dbfile.CheckpointedMarker(d.Path) // fails on a half-done checkpoint, which the WAL repairs
+	if header.Rollback || err == nil && file.Revision < e.beat.Checkpoint {
+		return foreign
+	}
+	// A copy from just before the last checkpoint has the right revision, but lacks commits that have left the WAL.
+	if !d.changedAfterStaging(e.current.Number) {
+		return nil
+	}
+	withWAL, _ := dbfile.PeekMarker(d.Path)                      // fails on a fenced or corrupt file
+	if file.Revision >= max(withWAL.Revision, e.beat.Revision) { // a later checkpoint explains the change
+		return nil
+	}
+	if header.Copied && file.Epoch == e.current.Number { // a primary that began as a backup has an earlier epoch there
+		return foreign
+	}
+	d.Log.Warn("the file or its attributes changed after the last upload, so it needs a new snapshot", "path", d.Path)
+	if err := os.RemoveAll(d.dir.path(replica.Dir(e.current.Number))); err != nil {
+		return fmt.Errorf("remove Litestream's local files: %w", err)
+	}
+	return nil
+}
+
+// changedAfterStaging reports whether the file was written, renamed or given other attributes after Litestream last read a commit.
+func (d *database) changedAfterStaging(epoch uint64) bool {
+	var file, staged unix.Stat_t
+	if unix.Stat(d.Path, &file) != nil || unix.Stat(d.stagedFile(epoch, uint64(d.lastStaged(epoch).MaxTXID)), &staged) != nil {
+		return false
+	}
+	return file.Ctim.Nano() > staged.Mtim.Nano()
+}
+
+// checkOverwritten looks for a copy over the open file, and records it for the next start.
+func (p *primary) checkOverwritten() {
+	if p.db.CheckOverwritten(); p.db.Overwritten() && !p.wasOverwritten() {
+		_ = os.WriteFile(p.dir.path(overwrittenFile), nil, 0o600) // the next call retries
+	}
+}
+
+func (d *database) wasOverwritten() bool { return exists(d.dir.path(overwrittenFile)) }
+
+// adviseOn gives a refusal of requireEqual the next step that fits the verdict. It returns other results unchanged.
+func (d *database) adviseOn(v verdict, different error) error {
+	switch {
+	case !errors.Is(different, ErrRefused):
+	case v == undated:
+		return classified{refuse("%s is a copy that differs from the replica. The last run did not stop cleanly, so holdfast cannot tell which is newer. "+
+			"To continue with this file, run `holdfast sqlite replicate` once with --force and --exec true. If it is a stale copy, move it away to restore the replica", d.shown), errUndated}
+	case v == overwritten:
+		return refuse("%s was overwritten while in use, so it may be corrupt. Move it and its -wal and -shm files away to restore the replica. "+
+			"To go back to a backup instead, put that in their place, and run `holdfast sqlite replicate` once with --force and --exec true", d.shown)
+	}
+	return different
+}
