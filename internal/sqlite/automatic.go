@@ -17,6 +17,8 @@ import (
 const (
 	roleRetry    = 250 * time.Millisecond
 	takeoverWait = 2 * time.Second
+
+	rollbackHint = "to go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true"
 )
 
 var errCopied = errors.New("the state directory is a copy of the primary's")
@@ -126,7 +128,7 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 	case is(errSuperseded):
 		err = n.rejoin(ctx)
 	case is(errStale), copied:
-		n.Log.Warn("local file is not the newest state")
+		n.Log.Warn("local file is not the newest state", "hint", rollbackHint)
 		err = n.retire(ctx)
 	case n.dir.Role == rolePrimary && (is(errForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
 		n.Log.Warn("local file is no longer the database", "error", err)

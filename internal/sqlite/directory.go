@@ -209,7 +209,7 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 				if !stale || !d.automatic && (!errors.Is(err, errStale) || d.Exec == "") {
 					return err
 				}
-				m.Log.Warn("local file is not the newest state", "error", err)
+				m.Log.Warn("local file is not the newest state", "error", err, "hint", rollbackHint)
 			}
 			if err := m.setAside(datedLabel()); err != nil {
 				return err

@@ -47,14 +47,15 @@ func (d *database) checkWAL(e evidence) error {
 		return foreign
 	}
 	// A copy from just before the last checkpoint has the right revision, but lacks commits that have left the WAL.
-	if !d.changedAfterStaging(e.current.Number) {
+	if !d.changedAfterStaging(e.current.Number) || dbfile.FullyCheckpointed(d.Path) {
 		return nil
 	}
-	withWAL, _ := dbfile.PeekMarker(d.Path)                      // fails on a fenced or corrupt file
-	if file.Revision >= max(withWAL.Revision, e.beat.Revision) { // a later checkpoint explains the change
+	withWAL, _ := dbfile.PeekMarker(d.Path) // fails on a fenced or corrupt file
+	older := file.Revision < max(withWAL.Revision, e.beat.Revision)
+	if !older && dbfile.InUse(d.Path) { // another program has written since a checkpoint
 		return nil
 	}
-	if header.Copied && file.Epoch == e.current.Number { // a primary that began as a backup has an earlier epoch there
+	if older && header.Copied && file.Epoch == e.current.Number { // a primary that began as a backup has an earlier epoch there
 		return foreign
 	}
 	d.Log.Warn("the file or its attributes changed after the last upload, so it needs a new snapshot", "path", d.Path)

@@ -101,6 +101,8 @@ type node struct {
 	probe      diskProbe
 	offloading sync.Mutex
 	tidyNow    signal
+
+	stoppedCleanly bool // its last run as the primary ended with every commit in the bucket
 }
 
 // Replicate runs the database as the primary until ctx ends, the application
@@ -192,6 +194,8 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	if err := n.dir.inherit(n.inherited); err != nil {
 		return err
 	}
+	n.returnWALs()
+	defer n.parkWALs()
 	n.observer = failover.NewObserver(n.replica, n.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)
 	n.notices = newNotifications(n)

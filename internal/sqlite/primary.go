@@ -95,6 +95,7 @@ func (p *primary) isMember() bool { return p.database != p.node.database }
 
 // run is the primary's main loop.
 func (p *primary) run(ctx context.Context, t tenure) error {
+	p.stoppedCleanly = false
 	if p.Precede != nil {
 		defer p.Precede()()
 	}

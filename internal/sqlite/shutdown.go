@@ -90,6 +90,7 @@ func (p *primary) shutDown(why ending) error {
 	} else if err != nil {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown, err)
 	}
+	p.stoppedCleanly = beat.Complete
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_ = p.replica.Publish(ctx, m.epoch) // after a very short run

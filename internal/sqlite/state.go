@@ -28,8 +28,10 @@ const (
 	stateFile     = "state.json"
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
-	// overwrittenFile is empty. Every release removes it with Litestream's local files, because of its prefix.
+
+	// Every release removes these with Litestream's local files, because of their prefix.
 	overwrittenFile = "epoch-overwritten"
+	parkedDir       = "epoch-wal"
 
 	roleStarting = replica.RoleStarting
 	rolePrimary  = replica.RolePrimary

@@ -130,3 +130,41 @@ func TestBackupFromAnEarlierEpoch(t *testing.T) {
 	a.once(0, "complete=true", "--force")
 	s.restored().has("a ")
 }
+
+// Plain SQLite leaves no WAL after its last connection, so people swap the file by itself.
+func TestEditedCopyAfterACleanStop(t *testing.T) {
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.stop()
+		for _, edit := range []struct{ statements, rows string }{
+			{"UPDATE t SET value = 'c' WHERE value = 'b'", "a c "},
+			{"DROP TABLE ballast; DELETE FROM t WHERE value = 'a'; VACUUM", "c "},
+		} {
+			edited := a.site.host()
+			a.copyFiles(a.db, edited.db)
+			a.copyFiles(edited.exec(edit.statements).db, a.db)
+			a.has(edit.rows)
+			a.run(0, "complete=true", a.replicating("true")...)
+			a.restore().has(edit.rows)
+		}
+	})
+}
+
+func TestReadDuringAStopCostsNoSnapshot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a := onDirectory(t).host().insert("a")
+	a.once(0, "stopped epoch=1")
+	a.check(os.Chmod(a.exec("SELECT * FROM t").db, 0o660))
+	a.run(4, "another URL", "replicate", a.db, "file://"+t.TempDir())
+	a.once(0, "stopped epoch=1")
+}
+
+func TestEditedBackupOfTheCurrentWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		edited := a.restore().exec("UPDATE t SET value = 'c' WHERE value = 'b'")
+		a.exec("INSERT INTO later VALUES (1)").kill()
+		a.copyFiles(edited.db, a.db)
+		a.run(0, "complete=true", a.replicating("true")...)
+		a.restore().has(a.rows())
+	})
+}

@@ -147,6 +147,12 @@ func TestStaleFile(t *testing.T) {
 	s.copyFiles(a.db, a.db+".backup")
 	a.replicate().answers("/health", 200, `"epoch":1`).insert("b").stop()
 
+	s.copyFiles(a.db, a.db+".newest")
+	s.copyFiles(a.db+".backup", a.db)
+	a.once(4, "stale copy")
+	s.copyFiles(a.db+".newest", a.db)
+	a.replicate().healthy().kill() // which leaves a WAL
+
 	s.copyFiles(a.db+".backup", a.db)
 	a.once(4, "would corrupt", "--force")
 	s.check(os.Remove(a.db + "-wal"))

@@ -17,11 +17,13 @@ type Seal struct{ info os.FileInfo }
 func (s Seal) Size() int64 { return s.info.Size() }
 
 // Seal dates a held file back, so that its time shows any later write, however coarse the clock.
-func (c *Copy) Seal() (Seal, error) {
-	if err := os.Chtimes(c.path, time.Time{}, time.Now().Add(-3*time.Second)); err != nil {
+func (c *Copy) Seal() (Seal, error) { return seal(c.f, c.path) }
+
+func seal(f *os.File, path string) (Seal, error) {
+	if err := os.Chtimes(path, time.Time{}, time.Now().Add(-3*time.Second)); err != nil {
 		return Seal{}, err
 	}
-	info, err := c.f.Stat()
+	info, err := f.Stat()
 	return Seal{info}, err
 }
 

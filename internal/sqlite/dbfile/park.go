@@ -1,0 +1,164 @@
+package dbfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+// Litestream needs a checkpointed WAL to resume, but SQLite would apply it to any file that is put
+// at the database's path. Between two runs it therefore waits in another directory.
+// The database must not be open in this process.
+
+// ParkWAL moves the WAL into dir and leaves an empty one, if the file has all its commits and no connection.
+func ParkWAL(path, dir string) error {
+	return whileClosed(path, func(file *os.File) error {
+		if !hasWALPages(file, path+"-wal") {
+			return nil
+		}
+		sealed, err := seal(file, path)
+		if err != nil {
+			return err
+		}
+		if err := file.Sync(); err != nil {
+			return err
+		}
+		if err := os.Rename(path+"-wal", parkedPath(dir, sealed.info)); err != nil {
+			return err
+		}
+		if err := os.WriteFile(path+"-wal", nil, 0o600); err != nil { // a reader that cannot create files needs one
+			return err
+		}
+		if err := copyAccess(sealed.info, path+"-wal"); err != nil {
+			return err
+		}
+		return atomicfile.SyncDir(filepath.Dir(path))
+	})
+}
+
+// ReturnWAL undoes ParkWAL, if the file has not been written since and has no connection.
+func ReturnWAL(path, dir string) error {
+	return whileClosed(path, func(file *os.File) error {
+		info, err := file.Stat()
+		if err != nil {
+			return err
+		}
+		current, err := os.Stat(path + "-wal")
+		noCommits := errors.Is(err, fs.ErrNotExist) || err == nil && current.Size() == 0
+		parked := parkedPath(dir, info)
+		if !noCommits || !hasWALPages(file, parked) {
+			return nil
+		}
+		if err := copyAccess(info, parked); err != nil {
+			return err
+		}
+		if err := os.Rename(parked, path+"-wal"); err != nil {
+			return err
+		}
+		return atomicfile.SyncDir(filepath.Dir(path))
+	})
+}
+
+func parkedPath(dir string, sealed os.FileInfo) string {
+	return filepath.Join(dir, fmt.Sprintf("v1-%d-%d", inode(sealed), sealed.ModTime().UnixNano()))
+}
+
+// copyAccess gives a WAL the database's mode and, where that is allowed, its owner, as SQLite does.
+func copyAccess(database os.FileInfo, wal string) error {
+	owner := database.Sys().(*syscall.Stat_t)
+	_ = os.Chown(wal, int(owner.Uid), int(owner.Gid))
+	return os.Chmod(wal, database.Mode().Perm())
+}
+
+// whileClosed runs f under SQLite's exclusive lock. It does nothing if the file is missing or in use.
+func whileClosed(path string, f func(*os.File) error) error {
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer file.Close()
+	if err := lock(file, unix.F_WRLCK, pendingByte, 2+sharedSize); isBusy(err) {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("lock %s: %w", path, err)
+	}
+	return f(file)
+}
+
+// FullyCheckpointed reports whether the WAL has commits, and applying them would leave the file as it is.
+func FullyCheckpointed(path string) bool {
+	file, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+	return hasWALPages(file, path+"-wal")
+}
+
+func hasWALPages(file *os.File, walPath string) bool {
+	wal, err := os.Open(walPath)
+	if err != nil {
+		return false
+	}
+	defer wal.Close()
+	pages := readCommittedPages(wal)
+	if info, err := file.Stat(); err != nil || pages.count == 0 || info.Size() != pages.count*pages.size {
+		return false
+	}
+	want, got := make([]byte, pages.size), make([]byte, pages.size)
+	for number, offset := range pages.offsets {
+		if number > pages.count {
+			continue
+		}
+		_, walErr := wal.ReadAt(want, offset)
+		_, fileErr := file.ReadAt(got, (number-1)*pages.size)
+		if walErr != nil || fileErr != nil || !bytes.Equal(want, got) {
+			return false
+		}
+	}
+	return true
+}
+
+// committedPages is the result of a WAL's commits.
+type committedPages struct {
+	size, count int64           // of the database's pages; count is 0 without a commit
+	offsets     map[int64]int64 // of each page's last version in the WAL
+}
+
+// readCommittedPages ignores checksums, so it may include a torn commit that SQLite would drop.
+func readCommittedPages(wal io.ReaderAt) committedPages {
+	var header [walHeaderSize]byte
+	_, err := wal.ReadAt(header[:], 0)
+	p := committedPages{size: int64(be32(header[8:])), offsets: map[int64]int64{}}
+	if err != nil || p.size < 512 || p.size > 1<<16 {
+		return committedPages{}
+	}
+	var frame [frameHeaderSize]byte
+	transaction := map[int64]int64{}
+	for offset := int64(walHeaderSize); ; offset += frameHeaderSize + p.size {
+		_, err := wal.ReadAt(frame[:], offset)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return committedPages{}
+		}
+		if sameSalt := bytes.Equal(frame[8:16], header[16:24]); err != nil || !sameSalt {
+			return p
+		}
+		transaction[int64(be32(frame[:]))] = offset + frameHeaderSize
+		if count := int64(be32(frame[4:])); count > 0 {
+			maps.Copy(p.offsets, transaction)
+			p.count, transaction = count, map[int64]int64{}
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package dbfile
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// withWAL returns an open database whose WAL has these statements.
+func withWAL(t testing.TB, statements string) *DB {
+	d, err := Open(t.Context(), create(t, variedSchema))
+	check(t, err)
+	t.Cleanup(d.Close)
+	check(t, d.PrepareWrites())
+	check(t, d.exec(statements))
+	return d
+}
+
+func read(t testing.TB, path string) []byte {
+	data, err := os.ReadFile(path)
+	check(t, err)
+	return data
+}
+
+func TestParkedWALReturnsOnlyToAnUnchangedFile(t *testing.T) {
+	use := func(statement string, staysOpen bool) func(*testing.T, string) {
+		return func(t *testing.T, path string) {
+			db, err := connect(path, "")
+			check(t, err)
+			t.Cleanup(func() { _ = db.Close() })
+			_, err = db.ExecContext(t.Context(), statement)
+			if check(t, err); !staysOpen {
+				check(t, db.Close())
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		meanwhile func(*testing.T, string)
+		returns   bool
+	}{
+		"chmod":      {func(t *testing.T, path string) { check(t, os.Chmod(path, 0o660)) }, true},
+		"read":       {use("SELECT * FROM t", false), true},
+		"written":    {use("INSERT INTO empty VALUES (1)", false), false},
+		"still open": {use("SELECT * FROM t", true), false},
+		"has a WAL":  {func(t *testing.T, path string) { check(t, os.WriteFile(path+"-wal", []byte("commits"), 0o600)) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := withWAL(t, "DELETE FROM w")
+			d.Close()
+			wal, dir := read(t, d.path+"-wal"), filepath.Dir(d.path)
+			if check(t, ParkWAL(d.path, dir)); len(wal) == 0 || len(read(t, d.path+"-wal")) > 0 {
+				t.Fatal("no WAL was parked")
+			}
+			c.meanwhile(t, d.path)
+			check(t, ReturnWAL(d.path, dir))
+			if now, _ := os.ReadFile(d.path + "-wal"); bytes.Equal(now, wal) != c.returns {
+				t.Errorf("the WAL has %d of %d bytes", len(now), len(wal))
+			}
+		})
+	}
+}
+
+func TestOnlyACheckpointedWALIsParked(t *testing.T) {
+	for _, statements := range []string{
+		"INSERT INTO empty VALUES (zeroblob(100000))",
+		"DELETE FROM t; VACUUM",
+		"DELETE FROM t; PRAGMA wal_checkpoint(RESTART); INSERT INTO empty VALUES (1)",
+		"PRAGMA wal_checkpoint(RESTART); INSERT INTO empty VALUES (1); PRAGMA cache_size=1; BEGIN; UPDATE t SET b = zeroblob(9000); ROLLBACK",
+	} {
+		d := withWAL(t, statements)
+		before := read(t, d.path)
+		if d.Close(); !FullyCheckpointed(d.path) {
+			t.Errorf("%s: the file lacks a commit after its checkpoint", statements)
+		}
+		check(t, os.WriteFile(d.path, before, 0o600))
+		if check(t, ParkWAL(d.path, filepath.Dir(d.path))); len(read(t, d.path+"-wal")) == 0 {
+			t.Errorf("%s: the only copy of a commit was parked", statements)
+		}
+	}
+}
+
+func FuzzCommittedPages(f *testing.F) {
+	f.Add(read(f, withWAL(f, "INSERT INTO empty VALUES (1)").path+"-wal"))
+	f.Fuzz(func(t *testing.T, wal []byte) {
+		for number, offset := range readCommittedPages(bytes.NewReader(wal)).offsets {
+			if int64(be32(wal[offset-frameHeaderSize:])) != number {
+				t.Errorf("page %d is not at %d", number, offset)
+			}
+		}
+	})
+}
