@@ -1,12 +1,9 @@
 package dbfile
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -23,7 +20,7 @@ import (
 // ParkWAL moves the WAL into dir and leaves an empty one, if the file has all its commits and no connection.
 func ParkWAL(path, dir string) error {
 	return whileClosed(path, func(file *os.File) error {
-		if !hasWALPages(file, path+"-wal") {
+		if !hasWALPages(file, path+"-wal", WALPosition{}) {
 			return nil
 		}
 		sealed, err := seal(file, path)
@@ -56,7 +53,7 @@ func ReturnWAL(path, dir string) error {
 		current, err := os.Stat(path + "-wal")
 		noCommits := errors.Is(err, fs.ErrNotExist) || err == nil && current.Size() == 0
 		parked := parkedPath(dir, info)
-		if !noCommits || !hasWALPages(file, parked) {
+		if !noCommits || !hasWALPages(file, parked, WALPosition{}) {
 			return nil
 		}
 		if err := copyAccess(info, parked); err != nil {
@@ -95,70 +92,4 @@ func whileClosed(path string, f func(*os.File) error) error {
 		return fmt.Errorf("lock %s: %w", path, err)
 	}
 	return f(file)
-}
-
-// FullyCheckpointed reports whether the WAL has commits, and applying them would leave the file as it is.
-func FullyCheckpointed(path string) bool {
-	file, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer file.Close()
-	return hasWALPages(file, path+"-wal")
-}
-
-func hasWALPages(file *os.File, walPath string) bool {
-	wal, err := os.Open(walPath)
-	if err != nil {
-		return false
-	}
-	defer wal.Close()
-	pages := readCommittedPages(wal)
-	if info, err := file.Stat(); err != nil || pages.count == 0 || info.Size() != pages.count*pages.size {
-		return false
-	}
-	want, got := make([]byte, pages.size), make([]byte, pages.size)
-	for number, offset := range pages.offsets {
-		if number > pages.count {
-			continue
-		}
-		_, walErr := wal.ReadAt(want, offset)
-		_, fileErr := file.ReadAt(got, (number-1)*pages.size)
-		if walErr != nil || fileErr != nil || !bytes.Equal(want, got) {
-			return false
-		}
-	}
-	return true
-}
-
-// committedPages is the result of a WAL's commits.
-type committedPages struct {
-	size, count int64           // of the database's pages; count is 0 without a commit
-	offsets     map[int64]int64 // of each page's last version in the WAL
-}
-
-// readCommittedPages ignores checksums, so it may include a torn commit that SQLite would drop.
-func readCommittedPages(wal io.ReaderAt) committedPages {
-	var header [walHeaderSize]byte
-	_, err := wal.ReadAt(header[:], 0)
-	p := committedPages{size: int64(be32(header[8:])), offsets: map[int64]int64{}}
-	if err != nil || p.size < 512 || p.size > 1<<16 {
-		return committedPages{}
-	}
-	var frame [frameHeaderSize]byte
-	transaction := map[int64]int64{}
-	for offset := int64(walHeaderSize); ; offset += frameHeaderSize + p.size {
-		_, err := wal.ReadAt(frame[:], offset)
-		if err != nil && !errors.Is(err, io.EOF) {
-			return committedPages{}
-		}
-		if sameSalt := bytes.Equal(frame[8:16], header[16:24]); err != nil || !sameSalt {
-			return p
-		}
-		transaction[int64(be32(frame[:]))] = offset + frameHeaderSize
-		if count := int64(be32(frame[4:])); count > 0 {
-			maps.Copy(p.offsets, transaction)
-			p.count, transaction = count, map[int64]int64{}
-		}
-	}
 }

@@ -83,10 +83,37 @@ func TestOnlyACheckpointedWALIsParked(t *testing.T) {
 func FuzzCommittedPages(f *testing.F) {
 	f.Add(read(f, withWAL(f, "INSERT INTO empty VALUES (1)").path+"-wal"))
 	f.Fuzz(func(t *testing.T, wal []byte) {
-		for number, offset := range readCommittedPages(bytes.NewReader(wal)).offsets {
+		for number, offset := range readCommittedPages(bytes.NewReader(wal), WALPosition{}).offsets {
 			if int64(be32(wal[offset-frameHeaderSize:])) != number {
 				t.Errorf("page %d is not at %d", number, offset)
 			}
 		}
 	})
+}
+
+// A writer that is killed in its commit leaves frames that the WAL index does not count.
+func TestCommitOfAKilledWriter(t *testing.T) {
+	for _, overwritten := range []bool{false, true} {
+		d := withWAL(t, "DELETE FROM w")
+		_, err := d.WAL()
+		check(t, err)
+		header, err := readIndexHeader(d.index)
+		check(t, err)
+		index, err := os.OpenFile(d.path+"-shm", os.O_RDWR, 0)
+		check(t, err)
+		check(t, d.exec("INSERT INTO empty VALUES (zeroblob(100000))"))
+		check(t, header.write(index, 0, indexHeaderSize))
+		if overwritten {
+			check(t, d.Mark("db", 1))
+		}
+		d.Close()
+		check(t, index.Close())
+		if !FullyCheckpointed(d.path) {
+			t.Errorf("overwritten %v: the checkpoint does not count", overwritten)
+		}
+		check(t, ParkWAL(d.path, filepath.Dir(d.path)))
+		if parked := len(read(t, d.path+"-wal")) == 0; parked != overwritten { // SQLite recovers an intact commit
+			t.Errorf("overwritten %v: parked %v", overwritten, parked)
+		}
+	}
 }

@@ -45,7 +45,7 @@ func (d *DB) WAL() (p WALPosition, err error) {
 	if err != nil {
 		return p, err
 	}
-	return WALPosition{binary.BigEndian.Uint64(header[32:]), int64(binary.NativeEndian.Uint32(header[16:]))}, nil
+	return header.end(), nil
 }
 
 // AwaitsCheckpoint reports whether the WAL has frames that are not in the database file.
@@ -63,6 +63,11 @@ func (d *DB) AwaitsCheckpoint() bool {
 
 // indexHeader is the start of the WAL index, which has two copies of it.
 type indexHeader [indexHeaderSize]byte
+
+// end returns the position of the last commit.
+func (h indexHeader) end() WALPosition {
+	return WALPosition{binary.BigEndian.Uint64(h[32:]), int64(binary.NativeEndian.Uint32(h[16:]))}
+}
 
 // readIndexHeader waits for a writer that has updated only one of the copies.
 func readIndexHeader(index *os.File) (indexHeader, error) {
@@ -82,13 +87,9 @@ func readIndexHeader(index *os.File) (indexHeader, error) {
 // write stores the header at the given offsets, with its checksum.
 func (h indexHeader) write(index *os.File, offsets ...int64) error {
 	order := binary.NativeEndian
-	var a, b uint32
-	for i := 0; i < indexChecksum; i += 8 {
-		a += order.Uint32(h[i:]) + b
-		b += order.Uint32(h[i+4:]) + a
-	}
-	order.PutUint32(h[indexChecksum:], a)
-	order.PutUint32(h[indexChecksum+4:], b)
+	sum := walChecksum{}.add(order, h[:indexChecksum])
+	order.PutUint32(h[indexChecksum:], sum[0])
+	order.PutUint32(h[indexChecksum+4:], sum[1])
 	for _, offset := range offsets {
 		if _, err := index.WriteAt(h[:], offset); err != nil {
 			return err
