@@ -18,7 +18,7 @@ const (
 	roleRetry    = 250 * time.Millisecond
 	takeoverWait = 2 * time.Second
 
-	rollbackHint = "to go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true"
+	rollbackHint = "To go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true."
 )
 
 var errCopied = errors.New("the state directory is a copy of the primary's")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -127,7 +128,33 @@ func (d *database) install(file string) error {
 	return renameNew(file, d.Path)
 }
 
-func (d *database) stagedEnd(ctx context.Context) (replica.Position, bool) {
+// proof is what may show that an upload has a file's last commit.
+type proof int
+
+const (
+	byWAL      proof = iota
+	byContents       // also a restore, if the file has no WAL
+)
+
+func (d *database) stagedEnd(ctx context.Context, by proof) (replica.Position, bool) {
+	end, whole := d.stagedWAL(ctx)
+	if whole || by == byWAL || end.TXID == 0 {
+		return end, whole
+	}
+	selfContained := func() bool { return fileSize(d.Path+"-wal") == 0 && !dbfile.InUse(d.Path) }
+	return end, selfContained() && d.requireEqualAt(ctx, end) == nil && selfContained()
+}
+
+func (d *database) requireEqualAt(ctx context.Context, at replica.Position) error {
+	p, err := d.replica.Near(ctx, at, time.Time{})
+	if err != nil {
+		return err
+	}
+	return d.requireEqual(ctx, p)
+}
+
+// stagedWAL returns Litestream's last local file, and whether that has the end of the WAL.
+func (d *database) stagedWAL(ctx context.Context) (replica.Position, bool) {
 	db, err := dbfile.Open(ctx, d.Path)
 	if err != nil {
 		return replica.Position{}, false

@@ -195,6 +195,7 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 			break
 		}
 		err = d.withMember(entry, func(m *database) error {
+			label := datedLabel()
 			switch {
 			case d.Force && d.dir.Role == roleStandby && m.dir.Updating:
 				return refuse("%s is a torn standby: run without --force to restore it again", m.Path)
@@ -210,8 +211,11 @@ func (d directoryDisk) admitMembers(ctx context.Context, catalog evidence) error
 					return err
 				}
 				m.Log.Warn("local file is not the newest state", "error", err, "hint", rollbackHint)
+				if catalog.beat.Complete {
+					m.strayWrite(m.Path + "." + label)
+				}
 			}
-			if err := m.setAside(datedLabel()); err != nil {
+			if err := m.setAside(label); err != nil {
 				return err
 			}
 			_, err := m.restoreEntry(ctx, entry, time.Time{}, m.installMember)
@@ -278,10 +282,7 @@ func (d *database) admitMember(ctx context.Context, entry dbfile.Entry, catalog 
 		}
 		return nil
 	}
-	p, err := d.replica.Near(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}, time.Time{})
-	if err == nil {
-		err = d.adviseOn(v, d.requireEqual(ctx, p))
-	}
+	err := d.adviseOn(v, d.requireEqualAt(ctx, replica.Position{Epoch: entry.Stream, TXID: entry.TXID}))
 	if errors.Is(err, ErrRefused) && v == truncated {
 		return classified{err, errStale}
 	}
@@ -322,13 +323,13 @@ func (d *database) installMember(file string) error {
 }
 
 // stagedEnd also requires that the catalog names every database with its last commit.
-func (d directoryDisk) stagedEnd(ctx context.Context) (replica.Position, bool) {
-	end, ok := d.localDisk.stagedEnd(ctx)
+func (d directoryDisk) stagedEnd(ctx context.Context, by proof) (replica.Position, bool) {
+	end, ok := d.localDisk.stagedEnd(ctx, by)
 	entries, err := d.entries(ctx)
 	for _, name := range d.databases() {
 		i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Name == name })
 		ok = ok && err == nil && i >= 0 && d.withMember(entries[i], func(m *database) error {
-			if at, whole := m.stagedEnd(ctx); !whole || at != (replica.Position{Epoch: entries[i].Stream, TXID: entries[i].TXID}) {
+			if at, whole := m.stagedEnd(ctx, by); !whole || at != (replica.Position{Epoch: entries[i].Stream, TXID: entries[i].TXID}) {
 				return errStale
 			}
 			return nil

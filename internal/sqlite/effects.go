@@ -29,7 +29,7 @@ type disk interface {
 	// admitMembers checks the other files of a directory.
 	admitMembers(ctx context.Context, catalog evidence) error
 	// stagedEnd returns the upload that has the file's last commit, if Litestream prepared one.
-	stagedEnd(ctx context.Context) (replica.Position, bool)
+	stagedEnd(ctx context.Context, by proof) (replica.Position, bool)
 	setAside(label string) error
 	// remove deletes the file that was set aside under label, or the database itself for "".
 	remove(label string) error

@@ -84,8 +84,8 @@ var rules = notify.Rules{
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
-	kindStandbyChanged: atOnce(rule(notify.Warning, "What a program writes on a standby never reaches the database. Only the latest such file is kept.",
-		"Find the program, such as a cron job or a migration, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk.")),
+	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database. A standby keeps only the latest such file.",
+		"Find the program, such as a cron job or a migration, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk. "+rollbackHint)),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
@@ -141,7 +141,7 @@ func replicaDamage(host string, at time.Time, cause error) notify.Fault {
 
 // strayWrite is told once a day, because a cron job repeats it.
 func strayWrite(host, node, kept string, at time.Time) notify.Fault {
-	f := newFault(kindStandbyChanged, host, "", fmt.Sprintf("the standby's file on %s was changed by something other than holdfast, and is now %s", host, kept))
+	f := newFault(kindStandbyChanged, host, "", fmt.Sprintf("a database on %s was changed or replaced while that host was a standby or stopped, and is now %s", host, kept))
 	f.Key, f.Event = fmt.Sprint(kindStandbyChanged, "/", node, "/", at.UTC().Format(time.DateOnly)), true
 	return f
 }

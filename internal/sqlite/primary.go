@@ -79,7 +79,7 @@ type tenure struct {
 // openPrimary opens the file and saves the role, which must precede the first write: a standby's file must not change.
 func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
 	p := &primary{node: n, database: n.database, lease: newLease(n.clock)}
-	p.replaceEpoch = p.changeEpoch
+	p.replaceEpoch, n.stoppedCleanly = p.changeEpoch, false
 	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend, Shorten: p.lease.shorten}
 	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
 		return nil, err
@@ -95,7 +95,6 @@ func (p *primary) isMember() bool { return p.database != p.node.database }
 
 // run is the primary's main loop.
 func (p *primary) run(ctx context.Context, t tenure) error {
-	p.stoppedCleanly = false
 	if p.Precede != nil {
 		defer p.Precede()()
 	}

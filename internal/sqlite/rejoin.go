@@ -65,7 +65,10 @@ func (n *node) changedSinceStop(ctx context.Context) (path string) {
 	if n.notices == nil {
 		return ""
 	}
-	end, _ := n.disk.stagedEnd(ctx)
+	end, _ := n.disk.stagedEnd(ctx, byWAL)
+	if fromAnotherEpoch := end.Epoch > 0 && end.TXID == 0; fromAnotherEpoch && n.stoppedCleanly {
+		return n.Path
+	}
 	e, err := n.replica.Epoch(ctx, end.Epoch)
 	if err != nil || e == nil || e.Node != n.dir.Node {
 		return ""
@@ -95,12 +98,8 @@ func (d *database) differsFromUpload(ctx context.Context) bool {
 	if !exists(d.Path) {
 		return false
 	}
-	end, whole := d.stagedEnd(ctx)
-	if whole || end.TXID == 0 {
-		return false
-	}
-	p, err := d.replica.Near(ctx, end, time.Time{})
-	return err == nil && errors.Is(d.requireEqual(ctx, p), ErrRefused)
+	end, whole := d.stagedEnd(ctx, byWAL)
+	return !whole && end.TXID > 0 && errors.Is(d.requireEqualAt(ctx, end), ErrRefused)
 }
 
 // hasOpenWrite reports whether another program has a write transaction, which may still commit to a file that is set aside.
@@ -118,7 +117,7 @@ func (n *node) becomeStandby() error {
 
 // fullyReplicated reports whether the history provably contains every commit of the local file.
 func (n *node) fullyReplicated(ctx context.Context) bool {
-	end, ok := n.disk.stagedEnd(ctx)
+	end, ok := n.disk.stagedEnd(ctx, byContents)
 	if !ok {
 		return false
 	}

@@ -109,7 +109,7 @@ func (p *primary) fenceOthers(verified replica.Position) bool {
 		return false
 	}
 	p.Log.Warn("another program has the database open; its queries fail until it reconnects on the primary", "path", p.shown)
-	end, whole := p.disk.stagedEnd(context.Background())
+	end, whole := p.disk.stagedEnd(context.Background(), byWAL)
 	return whole && end == verified
 }
 

@@ -227,7 +227,7 @@ func (d simDisk) requireEqual(ctx context.Context, p replica.Point) error {
 	return err
 }
 
-func (d simDisk) stagedEnd(context.Context) (end replica.Position, ok bool) {
+func (d simDisk) stagedEnd(context.Context, proof) (end replica.Position, ok bool) {
 	d.do(func() { end, ok = d.staged, d.staged.Epoch == d.db.marker.Epoch && d.stagedAt.Includes(d.wal) })
 	return end, ok
 }

@@ -30,6 +30,9 @@ func ParkWAL(path, dir string) error {
 		if err := file.Sync(); err != nil {
 			return err
 		}
+		if err := os.Truncate(path+"-shm", 0); err != nil && !errors.Is(err, fs.ErrNotExist) { // it would speak for the next file too
+			return err
+		}
 		if err := os.Rename(path+"-wal", parkedPath(dir, sealed.info)); err != nil {
 			return err
 		}
@@ -59,6 +62,7 @@ func ReturnWAL(path, dir string) error {
 		if err := copyAccess(info, parked); err != nil {
 			return err
 		}
+		_ = os.Remove(path + "-shm") // SQLite rebuilds it in any case
 		if err := os.Rename(parked, path+"-wal"); err != nil {
 			return err
 		}
