@@ -132,7 +132,8 @@ func TestFullDisk(t *testing.T) {
 	b.receives("b")
 
 	a.signalLitestream(syscall.SIGSTOP)
-	free = fill(a.insert("c"))
+	// The disk probe may hold 256 kB while the disk fills, so the upload must need more.
+	free = fill(a.insert("c").exec("CREATE TABLE large AS SELECT randomblob(500000)"))
 	a.signalLitestream(syscall.SIGCONT)
 	a.answers("/health", 503, "no space left")
 	a.answers("/health", 503, "replica_lag") // a shorter lag is healthy once there is space
