@@ -118,7 +118,8 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return err
 	}
 	// A standby is about to take over from a clean stop. Racing it would stop the application twice.
-	if age := time.Since(e.beat.Time); n.automatic && e.beat.Complete && age >= 0 && age < takeoverWait {
+	age := time.Since(e.beat.Time)
+	if justStopped := e.beat.Complete && age >= 0 && age < takeoverWait; n.automatic && justStopped && n.hasStandby() {
 		wait.Sleep(ctx, takeoverWait-age)
 		return errChanged
 	}
