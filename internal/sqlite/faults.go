@@ -84,7 +84,7 @@ var rules = notify.Rules{
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
-	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database. A standby keeps only the latest such file.",
+	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database. The next such change replaces a file whose name ends in .modified.",
 		"Find the program, such as a cron job or a migration, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk. "+rollbackHint)),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),

@@ -24,13 +24,13 @@ const (
 	notifyTestRoute = "/notify-test"
 	ledgerFile      = "notifications.json"
 
-	ledgerPoll    = 500 * time.Millisecond
-	idleRead      = 4 * time.Second // of the other hosts' records
-	activeRead    = 2 * time.Second // while this host sees a fault
-	idleListing   = time.Minute
-	sameDamage    = time.Minute // the databases of a directory find it one by one
-	crashLoopWait = 4 * notify.Interval
-	eventKept     = 3 * notify.Interval
+	ledgerPoll  = 500 * time.Millisecond
+	idleRead    = 4 * time.Second // of the other hosts' records
+	activeRead  = 2 * time.Second // while this host sees a fault
+	idleListing = time.Minute
+	sameDamage  = time.Minute // the databases of a directory find it one by one
+	exitDelay   = 4 * notify.Interval
+	eventKept   = 3 * notify.Interval
 )
 
 // notifications connect the notifier to a host, and share its ledger with the others through the
@@ -137,21 +137,23 @@ func (s *notifications) tellCrashLoop(ctx context.Context) {
 	if s == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, crashLoopWait)
+	ctx, cancel := context.WithTimeout(ctx, exitDelay)
 	defer cancel()
 	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.situation().hasYetToTell(replica.AlarmApplication) })
 }
 
-// tellEvents delays the end of the process until its critical events have been told, because the next one will not know them.
+// tellEvents delays the end of the process until its events about lost data have been told, because the next one will not know them.
 func (s *notifications) tellEvents(ctx context.Context) {
 	untold := func() bool {
 		now := s.situation()
-		return slices.ContainsFunc(s.recentEvents(), func(f notify.Fault) bool { return f.Severity == notify.Critical && now.isUntold(f.Key) })
+		return slices.ContainsFunc(s.recentEvents(), func(f notify.Fault) bool {
+			return (f.Severity == notify.Critical || f.Kind == kindStandbyChanged) && now.isUntold(f.Key)
+		})
 	}
 	if s == nil || !untold() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*notify.Interval)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitDelay)
 	defer cancel()
 	defer background(ctx, s.run)()
 	_ = wait.Until(ctx, claimPoll, func() bool { return !untold() })
@@ -163,7 +165,7 @@ func (s *notifications) tellOutage(ctx context.Context) {
 	if s == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, notify.Gather+crashLoopWait)
+	ctx, cancel := context.WithTimeout(ctx, notify.Gather+exitDelay)
 	defer cancel()
 	defer s.reportHealth(starting)
 	_ = wait.Until(ctx, roleRetry, func() bool {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -86,7 +87,15 @@ func (n *node) changedSinceStop(ctx context.Context) (path string) {
 		_ = compare(n.database)
 		return path
 	}
-	entries, _ := dbfile.ReadCatalog(ctx, n.Path)
+	entries, err := dbfile.ReadCatalog(ctx, n.Path)
+	if err != nil {
+		return ""
+	}
+	for _, name := range n.directory.databases() {
+		if !slices.ContainsFunc(entries, func(e dbfile.Entry) bool { return e.Name == name }) {
+			return n.directory.memberFile(name).Path
+		}
+	}
 	for _, entry := range entries {
 		_ = n.directory.withMember(entry, compare)
 	}

@@ -78,3 +78,18 @@ func TestRetireTheLastStandby(t *testing.T) {
 	}
 	hosts[0].answers("/health", 200, `"alarms":[]`).run(0, "Healthy", "status", f.url)
 }
+
+func TestNewDatabaseOnAFormerPrimaryIsToldDespiteARestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet(fourFiles[:2]...)
+	r := f.notifying("")
+	hosts := f.start(2)
+	a := hosts[0]
+	f.replicated()
+	a.stop()
+	f.await("b's promotion", hosts[1].isPrimary)
+	a.beside("new.db").insert("new")
+	f.launch(a).logged("following")
+	a.stop()
+	r.hears("event standby_modified")
+}
