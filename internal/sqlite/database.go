@@ -133,7 +133,7 @@ type proof int
 
 const (
 	byWAL      proof = iota
-	byContents       // also a restore, if the file has no WAL
+	byContents       // also a restore, if the file has no WAL; other connections must be fenced first
 )
 
 func (d *database) stagedEnd(ctx context.Context, by proof) (replica.Position, bool) {
@@ -141,7 +141,7 @@ func (d *database) stagedEnd(ctx context.Context, by proof) (replica.Position, b
 	if whole || by == byWAL || end.TXID == 0 {
 		return end, whole
 	}
-	selfContained := func() bool { return fileSize(d.Path+"-wal") == 0 && !dbfile.InUse(d.Path) }
+	selfContained := func() bool { return fileSize(d.Path+"-wal") == 0 }
 	return end, selfContained() && d.requireEqualAt(ctx, end) == nil && selfContained()
 }
 

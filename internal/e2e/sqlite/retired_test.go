@@ -41,6 +41,21 @@ func TestOnlyAChangedFileIsKeptAfterAHandover(t *testing.T) {
 	})
 }
 
+func TestReaderOfAStoppedPrimaryLeavesNoDatedFile(t *testing.T) {
+	withEachFleet(t, func(f *fleet) {
+		hosts := f.start(2)
+		a := hosts[0]
+		f.replicated()
+		a.stop()
+		reader := a.open("ro")
+		defer func() { _ = reader.Close() }()
+		values(reader)
+		f.await("b's promotion", hosts[1].isPrimary)
+		f.launch(a).logged("following")
+		a.kept(".replicated")
+	})
+}
+
 func TestBackupThatIsSetAsideIsTold(t *testing.T) {
 	for name, migration := range map[string]string{"same epoch": "SELECT 1", "earlier epoch": "CREATE TABLE migrated (x)"} {
 		t.Run(name, func(t *testing.T) {
