@@ -29,16 +29,9 @@ import (
 func BenchmarkRelay(b *testing.B) {
 	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}})
 	p := c.StartProxy(c.IssueProxy("web"))
-	server, haproxyAddress, dir := net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port)), c.Address(), b.TempDir()
+	haproxyAddress, haproxyPID := startHAProxy(b, c, net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port)))
+	dir := b.TempDir()
 	_ = os.WriteFile(filepath.Join(dir, "select.sql"), []byte("SELECT 1"), 0o600)
-	_ = os.WriteFile(filepath.Join(dir, "haproxy.cfg"), fmt.Appendf(nil,
-		"global\n maxconn 100\nlisten pg\n mode tcp\n timeout connect 1s\n timeout client 1h\n timeout server 1h\n bind %s\n server a %s\n", haproxyAddress, server), 0o600)
-	haproxy := exec.CommandContext(b.Context(), "/usr/sbin/haproxy", "-db", "-f", filepath.Join(dir, "haproxy.cfg"))
-	if err := haproxy.Start(); err != nil {
-		b.Skip(err)
-	}
-	b.Cleanup(func() { _ = haproxy.Wait() })
-	awaitValue(c, haproxyAddress, "", "SELECT 1", "1")
 
 	const rounds, queries = 9, 9600 // not a duration, which connecting could use up
 	results := map[string][]float64{}
@@ -47,7 +40,7 @@ func BenchmarkRelay(b *testing.B) {
 			for name, route := range map[string]struct {
 				address string
 				pid     int
-			}{"proxy": {p.Listen, p.Process.Pid}, "haproxy": {haproxyAddress, haproxy.Process.Pid}} {
+			}{"proxy": {p.Listen, p.Process.Pid}, "haproxy": {haproxyAddress, haproxyPID}} {
 				before := stat(b, route.pid).CPUTime()
 				count, tps := pgbench(b, c, route.address, clients, queries, "-f", filepath.Join(dir, "select.sql"))
 				key := fmt.Sprintf("%s-%d-clients-", name, clients)
@@ -57,6 +50,20 @@ func BenchmarkRelay(b *testing.B) {
 		}
 	}
 	reportMedians(b, results)
+}
+
+// startHAProxy runs HAProxy in TCP mode in front of a server.
+func startHAProxy(b *testing.B, c *clustertest.Cluster, server string) (address string, pid int) {
+	address, dir := c.Address(), b.TempDir()
+	_ = os.WriteFile(filepath.Join(dir, "haproxy.cfg"), fmt.Appendf(nil,
+		"global\n maxconn 100\nlisten pg\n mode tcp\n timeout connect 1s\n timeout client 1h\n timeout server 1h\n bind %s\n server a %s\n", address, server), 0o600)
+	haproxy := exec.CommandContext(b.Context(), "/usr/sbin/haproxy", "-db", "-f", filepath.Join(dir, "haproxy.cfg"))
+	if err := haproxy.Start(); err != nil {
+		b.Skip(err)
+	}
+	b.Cleanup(func() { _ = haproxy.Wait() })
+	awaitValue(c, address, "", "SELECT 1", "1")
+	return address, haproxy.Process.Pid
 }
 
 func stat(b *testing.B, pid int) procfs.ProcStat {

@@ -38,6 +38,11 @@ func BenchmarkThroughput(b *testing.B) {
 		c := archived(b)
 		compareThroughput(b, c, c.StartProxy(c.IssueProxy("web")).Listen, startPlainQuorum(b, c))
 	})
+	b.Run("haproxy", func(b *testing.B) {
+		c := archived(b)
+		baseline, _ := startHAProxy(b, c, startPlainQuorum(b, c))
+		compareThroughput(b, c, c.StartProxy(c.IssueProxy("web")).Listen, baseline)
+	})
 	b.Run("feedback", func(b *testing.B) {
 		c := clustertest.New(b, clustertest.Options{})
 		compareThroughput(b, c, startPlainQuorum(b, c, "hot_standby_feedback=on", "wal_receiver_status_interval=1s"), startPlainQuorum(b, c))
