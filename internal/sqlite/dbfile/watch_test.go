@@ -46,7 +46,7 @@ func TestBusyLockTableAccusesNobody(t *testing.T) {
 	check(t, errors.Join(d.PrepareWrites(), d.Mark("db", 1)))
 	var others sync.WaitGroup
 	defer others.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for range 30 {
 		shell := exec.CommandContext(ctx, sqlite3, "-cmd", "SELECT count(*) FROM _holdfast", path)
@@ -59,8 +59,8 @@ func TestBusyLockTableAccusesNobody(t *testing.T) {
 	}
 	other, err := os.Create(path + ".other")
 	check(t, err)
-	defer other.Close()
 	others.Go(func() {
+		defer other.Close()
 		for ctx.Err() == nil {
 			for i := range int64(50) {
 				_ = unix.FcntlFlock(other.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: 2 * i, Len: 1})
@@ -68,8 +68,8 @@ func TestBusyLockTableAccusesNobody(t *testing.T) {
 			_ = unix.FcntlFlock(other.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_UNLCK})
 		}
 	})
-	for ctx.Err() == nil {
-		if pid := d.ExclusiveLocker(); pid != 0 && ctx.Err() == nil {
+	for began := time.Now(); time.Since(began) < time.Second; {
+		if pid := d.ExclusiveLocker(); pid != 0 {
 			t.Fatalf("process %d is accused", pid)
 		}
 	}
