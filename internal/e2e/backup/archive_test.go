@@ -144,10 +144,10 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	load := c.StartLoad()
 	first := c.awaitBackupAfter("").Archive.LastBackupID
 	pruned := c.awaitBackupAfter(first).Archive.LastBackupID
-	s := c.awaitBackupAfter(c.awaitBackupAfter(pruned).Archive.LastBackupID)
-	if s.Archive.Backups != 3 || s.Archive.LastVerified.IsZero() {
-		t.Errorf("want two backups and the verified first one: %+v", s)
-	}
+	c.awaitBackupAfter(c.awaitBackupAfter(pruned).Archive.LastBackupID)
+	c.Await("two backups and the verified first one", func(s api.Status) bool {
+		return s.Archive != nil && s.Archive.Backups == 3 && !s.Archive.LastVerified.IsZero()
+	})
 	load.Verify()
 	c.awaitArchived()
 	now := time.Now()
