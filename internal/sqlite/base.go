@@ -47,7 +47,7 @@ func (c *fileCopy) sealBase(at replica.Base) (*base, error) {
 		c.Log.Warn("uploading a snapshot", "reason", err)
 		return nil, nil
 	}
-	return &base{Base: at, size: seal.Size(), seal: seal}, nil
+	return &base{Base: at, size: seal.Size, seal: seal}, nil
 }
 
 // vetBases removes the bases that are worse than a snapshot. last is the old primary's last heartbeat.
@@ -99,18 +99,26 @@ func (p *primary) stageFirst(e *replica.Epoch, b *base) (increment []byte, err e
 	if err := p.db.Pin(); err != nil {
 		return nil, err
 	}
-	if increment, err = p.db.FirstIncrement(b.seal, b.TXID+1); err != nil {
+	if increment, err = p.stageSealed(e, b.seal, b.TXID+1); err == nil {
+		p.pinnedAt = b.TXID + 1
+	}
+	return increment, err
+}
+
+// stageSealed writes the local file from which Litestream continues at the start of a sealed file's WAL, which must be pinned.
+func (p *primary) stageSealed(e *replica.Epoch, seal dbfile.Seal, txid uint64) ([]byte, error) {
+	increment, err := p.db.FirstIncrement(seal, txid)
+	if err != nil {
 		return nil, err
 	}
-	file := p.stagedFile(e.Number, b.TXID+1)
+	file := p.stagedFile(e.Number, txid)
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(file, increment, 0o600); err != nil {
+	if err := os.WriteFile(file+".tmp", increment, 0o600); err != nil {
 		return nil, err
 	}
-	p.pinnedAt = b.TXID + 1
-	return increment, nil
+	return increment, os.Rename(file+".tmp", file)
 }
 
 // storeLink does nothing once it has succeeded.

@@ -161,7 +161,10 @@ func (d *database) stagedWAL(ctx context.Context) (replica.Position, bool) {
 	}
 	defer db.Close()
 	marker, _ := db.Marker()
-	wal, _ := db.WAL()
+	wal, err := db.WAL()
+	if seal, intact := d.loadSeal(); intact && err == nil && wal.Frames == 0 {
+		wal = seal.WAL
+	}
 	staged := d.lastStaged(marker.Epoch)
 	return replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}, staged.MaxTXID > 0 && dbfile.PositionOf(staged).Includes(wal)
 }

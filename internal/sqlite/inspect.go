@@ -58,20 +58,24 @@ func (d *database) checkWAL(e evidence) error {
 	if older && header.Copied && file.Epoch == e.current.Number { // a primary that began as a backup has an earlier epoch there
 		return foreign
 	}
-	d.Log.Warn("the file or its attributes changed after the last upload, so it needs a new snapshot", "path", d.Path)
+	d.Log.Warn("the file changed after the last upload, so it needs a new snapshot", "path", d.Path)
 	if err := os.RemoveAll(d.dir.path(replica.Dir(e.current.Number))); err != nil {
 		return fmt.Errorf("remove Litestream's local files: %w", err)
 	}
 	return nil
 }
 
-// changedAfterStaging reports whether the file was written, renamed or given other attributes after Litestream last read a commit.
+// changedAfterStaging reports whether the file was written or replaced after Litestream last read a commit.
 func (d *database) changedAfterStaging(epoch uint64) bool {
-	var file, staged unix.Stat_t
-	if unix.Stat(d.Path, &file) != nil || unix.Stat(d.stagedFile(epoch, uint64(d.lastStaged(epoch).MaxTXID)), &staged) != nil {
+	if _, intact := d.loadSeal(); intact {
 		return false
 	}
-	return file.Ctim.Nano() > staged.Mtim.Nano()
+	var file unix.Stat_t
+	staged := d.lastStaged(epoch)
+	if staged.MaxTXID == 0 || unix.Stat(d.Path, &file) != nil {
+		return false
+	}
+	return file.Ctim.Nano()/1e6 > staged.Timestamp // a copy may bring an old mtime
 }
 
 // checkOverwritten looks for a copy over the open file, and records it for the next start.

@@ -67,7 +67,8 @@ func (n *node) changedSinceStop(ctx context.Context) (path string) {
 		return ""
 	}
 	end, _ := n.disk.stagedEnd(ctx, byWAL)
-	if fromAnotherEpoch := end.Epoch > 0 && end.TXID == 0; fromAnotherEpoch && n.stoppedCleanly {
+	seal, _ := n.loadSeal()
+	if fromAnotherEpoch := end.Epoch > 0 && end.TXID == 0; fromAnotherEpoch && (n.stoppedCleanly || seal.Stopped) {
 		return n.Path
 	}
 	e, err := n.replica.Epoch(ctx, end.Epoch)

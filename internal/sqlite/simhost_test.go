@@ -118,6 +118,7 @@ func (b *boot) run(owner replica.Owner) {
 			panic(err)
 		}
 		defer n.dir.close()
+		defer n.sealFiles()
 	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()

@@ -52,14 +52,18 @@ func eachWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, s
 			w := simulate(t, seed, 2+int(seed%2), s)
 			time.Sleep(15*time.Second + w.upTo(2*time.Second))
 			scenario(t, seed, w, w.only(t, seed))
-			w.do(func() {
-				w.checkCommits()
-				for _, v := range w.violations {
-					t.Errorf("seed %d: %s", seed, v)
-				}
-			})
+			w.requireSound(t, seed)
 		})
 	}
+}
+
+func (w *world) requireSound(t *testing.T, seed uint64) {
+	w.do(func() {
+		w.checkCommits()
+		for _, v := range w.violations {
+			t.Errorf("seed %d: %s", seed, v)
+		}
+	})
 }
 
 func (w *world) only(t *testing.T, seed uint64) *host {
@@ -272,6 +276,42 @@ func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
 			t.Errorf("seed %d: %d commits lost", seed, lost)
 		}
 	})
+}
+
+func TestSingleHostRestartsWithoutWaitingForAStandby(t *testing.T) {
+	bubble(t, 1, func(t *testing.T) {
+		w := simulate(t, 1, 1, setup{})
+		time.Sleep(15 * time.Second)
+		w.only(t, 1).restart()
+		time.Sleep(takeoverWait)
+		if starts := len(w.history()); starts != 2 {
+			t.Errorf("the application has started %d times, want 2", starts)
+		}
+	})
+}
+
+// Each clean stop seals the files, and each start continues from their seals.
+func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
+	for seed := range seeds(2, 40) {
+		bubble(t, seed, func(t *testing.T) {
+			w := simulate(t, seed, 1, withDirectory)
+			time.Sleep(5 * time.Second)
+			h := w.only(t, seed)
+			h.restart()
+			time.Sleep(4 * time.Second)
+			if starts := w.history(); len(starts) != 2 || starts[1].epoch != 1 {
+				t.Error("the first restart did not resume the epoch")
+			}
+			h.restart()
+			time.Sleep(w.upTo(3 * time.Second))
+			h.powerOff()
+			h.powerOn()
+			w.addHost(false) // it must get every row from the bucket
+			time.Sleep(25 * time.Second)
+			w.only(t, seed)
+			w.requireSound(t, seed)
+		})
+	}
 }
 
 // The primary's file may have lost commits that the bucket has, and a promotion may be under way.

@@ -31,7 +31,7 @@ const (
 
 	// Every release removes these with Litestream's local files, because of their prefix.
 	overwrittenFile = "epoch-overwritten"
-	parkedDir       = "epoch-wal"
+	sealFile        = "epoch-seal.json"
 
 	roleStarting = replica.RoleStarting
 	rolePrimary  = replica.RolePrimary

@@ -27,7 +27,7 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 		wal, err := p.db.WAL()
 		return err == nil && last >= txid && wal.Includes(end) && !p.wasOverwritten()
 	}
-	pinned := continuous() && p.db.Retain(e.Database, e.Number) == nil
+	pinned := p.pinSealed(e, txid) || continuous() && p.db.Retain(e.Database, e.Number) == nil
 	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {
 		if p.pinnedAt = last; last == txid {
 			p.resumedAt = end

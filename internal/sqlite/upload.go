@@ -119,6 +119,7 @@ func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
 
 func (u *uploader) finish(r syncResult) {
 	u.busy = false
+	u.p.updateSeal()
 	var leftOut bool
 	u.update(func() {
 		u.syncErr, u.uploaded = r.err, max(u.uploaded, r.txid)

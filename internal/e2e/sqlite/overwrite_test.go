@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -63,6 +64,34 @@ func (a checkpointed) remove(suffixes ...string) {
 	}
 }
 
+// resumed requires that the last run uploaded no snapshot.
+func (a checkpointed) resumed() {
+	a.Helper()
+	if out := a.output(); !strings.Contains(out, "stopped epoch=1 ") || strings.Contains(out, "stream=2") {
+		a.Error("the restart began a new epoch or stream")
+	}
+}
+
+// Without --exec, the application may start first.
+func TestRestartBesideANewConnection(t *testing.T) {
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.stop()
+		restart := func(statements string) {
+			db := a.open("rw")
+			_, err := db.ExecContext(t.Context(), statements)
+			a.check(err)
+			a.start("replicate", a.path, a.url).healthy()
+			a.check(db.Close())
+			a.stop()
+		}
+		restart("INSERT INTO t (value) VALUES ('c')")
+		a.resumed()
+		a.restore().has("a b c ")
+		restart("INSERT INTO t (value) VALUES ('d'); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO later VALUES (1)")
+		a.restore().has("a b c d ")
+	})
+}
+
 func TestRestartAfterAnOverwrite(t *testing.T) {
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.copyFiles(a.backup, a.db)
@@ -113,6 +142,7 @@ func TestChangeOfModeAfterACrashLosesNothing(t *testing.T) {
 		a.check(os.Chmod(a.db, 0o600))
 		a.start("run", a.path, a.url, "--exec", "sleep 100").healthy().has("a b c ")
 		a.stop()
+		a.resumed()
 		a.restore().has("a b c ")
 	})
 }
@@ -160,11 +190,20 @@ func TestReadDuringAStopCostsNoSnapshot(t *testing.T) {
 
 func TestEditedBackupOfTheCurrentWAL(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	withCheckpointedPrimary(t, func(a checkpointed) {
-		edited := a.restore().exec("UPDATE t SET value = 'c' WHERE value = 'b'")
-		a.exec("INSERT INTO later VALUES (1)").kill()
-		a.copyFiles(edited.db, a.db)
-		a.run(0, "complete=true", a.replicating("true")...)
-		a.restore().has(a.rows())
-	})
+	for name, script := range map[string]string{
+		"cp":    `cp "$1" "$2"`,
+		"cp -p": `cp -p "$1" "$2"`,
+		"mv":    `mv "$1" "$2"`,
+		"touch": `cp "$1" "$2" && find "${2%/*}" -name '*.ltx' -exec touch {} +`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCheckpointedPrimary(t, func(a checkpointed) {
+				edited := a.restore().exec("UPDATE t SET value = 'c' WHERE value = 'b'")
+				a.exec("INSERT INTO later VALUES (1)").kill()
+				a.check(exec.CommandContext(t.Context(), "sh", "-c", script, "sh", edited.db, a.db).Run())
+				a.run(0, "complete=true", a.replicating("true")...)
+				a.restore().has(a.rows())
+			})
+		})
+	}
 }

@@ -4,17 +4,31 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
+	"io/fs"
 	"os"
 	"time"
 
 	"github.com/superfly/ltx"
+	"golang.org/x/sys/unix"
 )
 
 // Seal identifies the contents of a database file, without its WAL.
-type Seal struct{ info os.FileInfo }
+type Seal struct {
+	Inode    uint64 `json:"inode"`
+	Size     int64  `json:"size"`
+	Modified int64  `json:"mtime_ns"`
+}
 
-// Size is that of the file.
-func (s Seal) Size() int64 { return s.info.Size() }
+func sealOf(info os.FileInfo, err error) (Seal, error) {
+	if err != nil {
+		return Seal{}, err
+	}
+	return Seal{inode(info), info.Size(), info.ModTime().UnixNano()}, nil
+}
+
+// ReadSeal describes a file as it is now, without opening it.
+func ReadSeal(path string) (Seal, error) { return sealOf(os.Stat(path)) }
 
 // Seal dates a held file back, so that its time shows any later write, however coarse the clock.
 func (c *Copy) Seal() (Seal, error) { return seal(c.f, c.path) }
@@ -23,8 +37,51 @@ func seal(f *os.File, path string) (Seal, error) {
 	if err := os.Chtimes(path, time.Time{}, time.Now().Add(-3*time.Second)); err != nil {
 		return Seal{}, err
 	}
-	info, err := f.Stat()
-	return Seal{info}, err
+	return sealOf(f.Stat())
+}
+
+// EmptyWAL seals a file that has no connection and every commit of its WAL, and then truncates the WAL, which
+// SQLite would apply to any file at that path. It returns the WAL's former end, or zero values if it was kept.
+// The database must not be open in this process.
+func EmptyWAL(path string) (Seal, WALPosition, error) {
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return Seal{}, WALPosition{}, err
+	}
+	defer file.Close()
+	if err := lock(file, unix.F_WRLCK, pendingByte, 2+sharedSize); isBusy(err) {
+		return Seal{}, WALPosition{}, nil
+	} else if err != nil {
+		return Seal{}, WALPosition{}, fmt.Errorf("lock %s: %w", path, err)
+	}
+	end, checkpointed := hasWALPages(file, path+"-wal", WALPosition{})
+	if !checkpointed {
+		return Seal{}, WALPosition{}, nil
+	}
+	sealed, err := seal(file, path)
+	if err == nil {
+		err = truncateWAL(file)
+	}
+	if err != nil {
+		return Seal{}, WALPosition{}, err
+	}
+	return sealed, end, nil
+}
+
+// truncateWAL leaves empty files, which a reader without write access to the directory needs.
+func truncateWAL(database *os.File) error {
+	if err := database.Sync(); err != nil {
+		return err
+	}
+	if err := os.Truncate(database.Name()+"-shm", 0); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	wal, err := os.OpenFile(database.Name()+"-wal", os.O_WRONLY|os.O_TRUNC, 0)
+	if err != nil {
+		return err
+	}
+	defer wal.Close()
+	return wal.Sync()
 }
 
 // FirstIncrement returns an LTX file that turns the database from which a sealed file was copied into that file,
@@ -35,22 +92,22 @@ func (d *DB) FirstIncrement(s Seal, txid uint64) ([]byte, error) {
 		return nil, err
 	}
 	page := make([]byte, 1<<16) // only the header in the first page differs on a standby
-	if _, err := d.main.ReadAt(page[:min(int64(len(page)), s.Size())], 0); err != nil {
+	if _, err := d.main.ReadAt(page[:min(int64(len(page)), s.Size)], 0); err != nil {
 		return nil, err
 	}
 	if size := binary.BigEndian.Uint16(page[16:]); size != 1 {
 		page = page[:size]
 	}
 	// SQLite reuses a WAL only after it has written to the file, so this WAL has every commit since the seal.
-	now, err := d.main.Stat()
+	now, err := sealOf(d.main.Stat())
 	if err != nil {
 		return nil, err
 	}
-	if !os.SameFile(now, s.info) || !now.ModTime().Equal(s.info.ModTime()) || now.Size() != s.Size() {
+	if now != s {
 		return nil, errors.New("another program has written to the file since the promotion")
 	}
 	return encodePage(page, ltx.Header{
-		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: uint32(len(page)), Commit: uint32(s.Size() / int64(len(page))),
+		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: uint32(len(page)), Commit: uint32(s.Size / int64(len(page))),
 		MinTXID: ltx.TXID(txid), MaxTXID: ltx.TXID(txid), Timestamp: time.Now().UnixMilli(),
 		WALOffset: walHeaderSize, WALSalt1: uint32(wal.Salt >> 32), WALSalt2: uint32(wal.Salt),
 	})

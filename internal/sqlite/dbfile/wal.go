@@ -20,8 +20,8 @@ const (
 
 // WALPosition is the end of a commit in the WAL. The salt changes whenever SQLite reuses the WAL.
 type WALPosition struct {
-	Salt   uint64
-	Frames int64
+	Salt   uint64 `json:"salt"`
+	Frames int64  `json:"frames"`
 }
 
 // Includes reports whether p is q or a later position in the same WAL.

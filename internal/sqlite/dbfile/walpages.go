@@ -23,18 +23,20 @@ func FullyCheckpointed(path string) bool {
 		defer index.Close()
 		indexed, _ = readIndexHeader(index)
 	}
-	return hasWALPages(file, path+"-wal", indexed.end())
+	_, has := hasWALPages(file, path+"-wal", indexed.end())
+	return has
 }
 
-func hasWALPages(file *os.File, walPath string, end WALPosition) bool {
+// hasWALPages also returns the last commit that it compared.
+func hasWALPages(file *os.File, walPath string, end WALPosition) (WALPosition, bool) {
 	wal, err := os.Open(walPath)
 	if err != nil {
-		return false
+		return WALPosition{}, false
 	}
 	defer wal.Close()
 	pages := readCommittedPages(wal, end)
 	if info, err := file.Stat(); err != nil || pages.count == 0 || info.Size() != pages.count*pages.size {
-		return false
+		return WALPosition{}, false
 	}
 	want, got := make([]byte, pages.size), make([]byte, pages.size)
 	for number, offset := range pages.offsets {
@@ -44,16 +46,17 @@ func hasWALPages(file *os.File, walPath string, end WALPosition) bool {
 		_, walErr := wal.ReadAt(want, offset)
 		_, fileErr := file.ReadAt(got, (number-1)*pages.size)
 		if walErr != nil || fileErr != nil || !bytes.Equal(want, got) {
-			return false
+			return WALPosition{}, false
 		}
 	}
-	return true
+	return pages.end, true
 }
 
 // committedPages is the result of a WAL's commits.
 type committedPages struct {
 	size, count int64           // of the database's pages; count is 0 without a commit
 	offsets     map[int64]int64 // of each page's last version in the WAL
+	end         WALPosition
 }
 
 // readCommittedPages reads the commits that SQLite would recover. It stops at end, if that is in this WAL.
@@ -81,7 +84,7 @@ func readCommittedPages(wal io.ReaderAt, end WALPosition) committedPages {
 		transaction[int64(be32(frame))] = offset + frameHeaderSize
 		if count := int64(be32(frame[4:])); count > 0 {
 			maps.Copy(p.offsets, transaction)
-			p.count, transaction = count, map[int64]int64{}
+			p.count, p.end, transaction = count, WALPosition{at.Salt, at.Frames + 1}, map[int64]int64{}
 		}
 	}
 	return p

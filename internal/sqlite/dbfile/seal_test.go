@@ -3,7 +3,6 @@ package dbfile
 import (
 	"bytes"
 	"os"
-	"path/filepath"
 	"testing"
 )
 
@@ -23,7 +22,14 @@ func read(t testing.TB, path string) []byte {
 	return data
 }
 
-func TestParkedWALReturnsOnlyToAnUnchangedFile(t *testing.T) {
+// emptied reports whether EmptyWAL has truncated the WAL.
+func emptied(t *testing.T, path string) bool {
+	_, _, err := EmptyWAL(path)
+	check(t, err)
+	return len(read(t, path+"-wal")) == 0
+}
+
+func TestNewWALContinuesOnlyAnUnchangedFile(t *testing.T) {
 	use := func(statement string, staysOpen bool) func(*testing.T, string) {
 		return func(t *testing.T, path string) {
 			db, err := connect(path, "")
@@ -37,31 +43,37 @@ func TestParkedWALReturnsOnlyToAnUnchangedFile(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		meanwhile func(*testing.T, string)
-		returns   bool
+		continues bool
 	}{
-		"chmod":      {func(t *testing.T, path string) { check(t, os.Chmod(path, 0o660)) }, true},
-		"read":       {use("SELECT * FROM t", false), true},
-		"written":    {use("INSERT INTO empty VALUES (1)", false), false},
-		"still open": {use("SELECT * FROM t", true), false},
-		"has a WAL":  {func(t *testing.T, path string) { check(t, os.WriteFile(path+"-wal", []byte("commits"), 0o600)) }, false},
+		"chmod":        {func(t *testing.T, path string) { check(t, os.Chmod(path, 0o660)) }, true},
+		"read":         {use("SELECT * FROM t", false), true},
+		"written":      {use("INSERT INTO empty VALUES (1)", false), false},
+		"still open":   {use("INSERT INTO empty VALUES (1)", true), true},
+		"checkpointed": {use("INSERT INTO empty VALUES (1); PRAGMA wal_checkpoint(TRUNCATE)", true), false},
+		"copied over":  {func(t *testing.T, path string) { check(t, os.WriteFile(path, read(t, path), 0o600)) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := withWAL(t, "DELETE FROM w")
+			want, err := d.WAL()
+			check(t, err)
 			d.Close()
-			wal, dir := read(t, d.path+"-wal"), filepath.Dir(d.path)
-			if check(t, ParkWAL(d.path, dir)); len(wal) == 0 || len(read(t, d.path+"-wal")) > 0 {
-				t.Fatal("no WAL was parked")
+			seal, end, err := EmptyWAL(d.path)
+			if check(t, err); end != want || len(read(t, d.path+"-wal")) > 0 {
+				t.Fatalf("the WAL was emptied at %v, and ended at %v", end, want)
 			}
 			c.meanwhile(t, d.path)
-			check(t, ReturnWAL(d.path, dir))
-			if now, _ := os.ReadFile(d.path + "-wal"); bytes.Equal(now, wal) != c.returns {
-				t.Errorf("the WAL has %d of %d bytes", len(now), len(wal))
+			d, err = Open(t.Context(), d.path)
+			check(t, err)
+			defer d.Close()
+			check(t, d.Retain("db", 1))
+			if _, err := d.FirstIncrement(seal, 2); (err == nil) != c.continues {
+				t.Errorf("the first increment: %v", err)
 			}
 		})
 	}
 }
 
-func TestOnlyACheckpointedWALIsParked(t *testing.T) {
+func TestOnlyACheckpointedWALIsEmptied(t *testing.T) {
 	for _, statements := range []string{
 		"INSERT INTO empty VALUES (zeroblob(100000))",
 		"DELETE FROM t; VACUUM",
@@ -74,8 +86,8 @@ func TestOnlyACheckpointedWALIsParked(t *testing.T) {
 			t.Errorf("%s: the file lacks a commit after its checkpoint", statements)
 		}
 		check(t, os.WriteFile(d.path, before, 0o600))
-		if check(t, ParkWAL(d.path, filepath.Dir(d.path))); len(read(t, d.path+"-wal")) == 0 {
-			t.Errorf("%s: the only copy of a commit was parked", statements)
+		if emptied(t, d.path) {
+			t.Errorf("%s: the only copy of a commit was deleted", statements)
 		}
 	}
 }
@@ -111,9 +123,8 @@ func TestCommitOfAKilledWriter(t *testing.T) {
 		if !FullyCheckpointed(d.path) {
 			t.Errorf("overwritten %v: the checkpoint does not count", overwritten)
 		}
-		check(t, ParkWAL(d.path, filepath.Dir(d.path)))
-		if parked := len(read(t, d.path+"-wal")) == 0; parked != overwritten { // SQLite recovers an intact commit
-			t.Errorf("overwritten %v: parked %v", overwritten, parked)
+		if empty := emptied(t, d.path); empty != overwritten { // SQLite recovers an intact commit
+			t.Errorf("overwritten %v: emptied %v", overwritten, empty)
 		}
 	}
 }
