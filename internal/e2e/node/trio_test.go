@@ -54,7 +54,7 @@ type trio struct {
 	bin    string                              // where PostgreSQL's programs are
 	env    []string                            // of the agents
 	stood  func(since time.Time) time.Duration // for how long the machine stood still
-	slack  time.Duration                       // added to the writer's timeouts
+	slack  time.Duration                       // added to the timeouts of the writer and of status
 }
 
 // newTrio founds a cluster on disks of a kind and waits until both standbys may
@@ -202,8 +202,9 @@ func (s status) phases() phases {
 	return phases{}
 }
 
+// statusOf leaves the limit to the command in a storm, where an agent waits 6 s for a slow member.
 func (c *trio) statusOf(i int) (status, error) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second+c.slack)
 	defer cancel()
 	out, err := c.hosts[i].Run(ctx, place.Cmd{Path: "holdfast", Args: []string{"status", "--json", "--config", c.config(i)}})
 	var s status

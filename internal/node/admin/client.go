@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// DefaultReadTimeout bounds GET requests. The agent polls its peers for under a second.
+	// DefaultReadTimeout bounds GET requests. It exceeds the agent's wait for an overloaded peer.
 	DefaultReadTimeout = 10 * time.Second
 	// commandTimeout bounds other requests, which may wait for a checkpoint and for Raft.
 	commandTimeout = time.Minute
