@@ -4,10 +4,26 @@ groups:
   - name: holdfast-sqlite
     interval: 5s
     rules:
-      # No "for": holdfast has already waited for --max-lag.
+      # No "for": these alarms have waited already, or may not outlast a crash loop.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm == 1
+        expr: holdfast_sqlite_alarm{alarm!~"no_primary|no_role|failover_not_ready|standby_stalled"} == 1
         labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
+
+      # A restart raises these for a moment. Keep "for" above the scrape interval.
+      - alert: HoldfastSQLiteAlarm
+        expr: holdfast_sqlite_alarm{alarm=~"no_primary|no_role"} == 1
+        for: 30s
+        labels: {severity: critical, about: role}
+        annotations:
+          summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
+
+      # A standby's reboot or download raises these, and they cost no commits.
+      - alert: HoldfastSQLiteAlarm
+        expr: holdfast_sqlite_alarm{alarm=~"failover_not_ready|standby_stalled"} == 1
+        for: 10m
+        labels: {severity: critical, about: standby}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 

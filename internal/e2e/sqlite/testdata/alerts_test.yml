@@ -17,3 +17,24 @@ tests:
           - {labels: '{alertname="HoldfastSQLiteTwoPrimaries"}', value: 1}
           - {labels: '{alertname="HoldfastSQLiteNoPrimary"}', value: 1}
           - {labels: '{alertname="HoldfastSQLiteDown"}', value: 1}
+
+  - name: a deploy and a reboot page nobody
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_sqlite_alarm{alarm="no_primary"}', values: 0 1 0x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="no_role"}', values: 0 1 0x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="failover_not_ready"}', values: 0 1x20 0x40}
+      - {series: 'holdfast_sqlite_alarm{alarm="standby_stalled"}', values: 0 1x20 0x40}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[15m])', eval_time: 15m, exp_samples: []}
+
+  - name: the same alarms page if they last
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_sqlite_alarm{alarm="no_primary"}', values: 1x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="no_role"}', values: 1x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="failover_not_ready"}', values: 1x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="standby_stalled"}', values: 1x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30s, exp_samples: [{value: 2}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 4}]}
