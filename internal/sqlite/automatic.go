@@ -35,7 +35,7 @@ func Run(ctx context.Context, o Options) error {
 }
 
 func (n *node) runAutomatic(ctx context.Context) error {
-	var last error
+	var last, told error
 	for wasted, lapses := 0, 0; ; {
 		claims, began := n.claims, time.Now()
 		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, lapses) })
@@ -53,10 +53,12 @@ func (n *node) runAutomatic(ctx context.Context) error {
 		if err = n.makeWay(ctx, err, last); n.permanent(err) {
 			return err
 		}
-		if err != nil && (last == nil || last.Error() != err.Error()) {
-			n.Log.Warn("no role yet, trying again", "error", err)
+		cause := obstacle(err, last)
+		if cause != nil && (told == nil || told.Error() != cause.Error()) {
+			n.Log.Warn("no role yet, trying again", "error", cause)
 		}
-		n.reportWaiting(err)
+		told = cause
+		n.reportWaiting(cause)
 		pause := roleRetry
 		if wasted++; n.claims == claims || err == nil || time.Since(began) > time.Minute {
 			wasted = 0
@@ -67,6 +69,16 @@ func (n *node) runAutomatic(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// obstacle returns why a host has no role, or nil if it has only met a handover, which the next attempt follows.
+func obstacle(err, last error) error {
+	for _, handover := range []error{errRunning, errChanged, replica.ErrClaimLost} {
+		if errors.Is(err, handover) && !errors.Is(last, handover) {
+			return nil
+		}
+	}
+	return err
 }
 
 // takeRole lets a former primary resume, and makes any other host a standby if there is something to follow.

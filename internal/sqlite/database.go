@@ -40,12 +40,16 @@ func (d *database) setAside(label string) error {
 	} else if err != nil {
 		d.Log.Warn("another program has the old file open, and must reconnect: its writes reach only that file", "path", d.Path, "error", err)
 	}
+	log := d.Log.Warn
+	if label == replicatedLabel {
+		log = d.Log.Info
+	}
 	for _, suffix := range journalSuffixes {
 		if from, to := d.Path+suffix, d.Path+"."+label+suffix; exists(from) {
 			if err := renameNew(from, to); err != nil {
 				return err
 			}
-			d.Log.Warn("kept old file", "path", to)
+			log("kept old file", "path", to)
 		}
 	}
 	return nil

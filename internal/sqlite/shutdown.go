@@ -73,7 +73,7 @@ func (p *primary) shutDown(why ending) error {
 		otherWriter = !p.fenceOthers(replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
 	}
 	if otherWriter {
-		p.Log.Warn("another program has the database open for writing; its later commits are not replicated", "path", p.shown)
+		p.Log.Warn("another program has the database open for writing; its later commits are not replicated unless this host resumes as the primary", "path", p.shown)
 	}
 	if p.app != nil && p.app.survived { // no host may count this as a fence
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))

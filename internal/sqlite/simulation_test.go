@@ -278,6 +278,21 @@ func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
 	})
 }
 
+func TestRestartDuringItsHandoverRaisesNoAlarm(t *testing.T) {
+	each(t, seeds(12, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+		route(network{latency: w.upTo(150 * time.Millisecond)}, w.hosts...)
+		primary.restart()
+		for range 200 {
+			time.Sleep(50 * time.Millisecond)
+			var n *node
+			w.do(func() { n = primary.boot.node })
+			if h := n.currentHealth(); h.has(replica.AlarmNoRole) {
+				t.Fatalf("seed %d: %v", seed, h.Alarms)
+			}
+		}
+	})
+}
+
 func TestSingleHostRestartsWithoutWaitingForAStandby(t *testing.T) {
 	bubble(t, 1, func(t *testing.T) {
 		w := simulate(t, 1, 1, setup{})
