@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"os"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
@@ -70,12 +68,8 @@ func (d *database) changedAfterStaging(epoch uint64) bool {
 	if _, intact := d.loadSeal(); intact {
 		return false
 	}
-	var file unix.Stat_t
 	staged := d.lastStaged(epoch)
-	if staged.MaxTXID == 0 || unix.Stat(d.Path, &file) != nil {
-		return false
-	}
-	return file.Ctim.Nano()/1e6 > staged.Timestamp // a copy may bring an old mtime
+	return staged.MaxTXID > 0 && changeTime(d.Path)/1e6 > staged.Timestamp // a copy may bring an old mtime
 }
 
 // checkOverwritten looks for a copy over the open file, and records it for the next start.

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"os"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
@@ -12,10 +14,12 @@ const sealVersion = 1
 
 // sealRecord is the file as its primary last saw it. Losing it costs only a snapshot, so it is not flushed.
 type sealRecord struct {
-	Version int                `json:"version"`
-	File    dbfile.Seal        `json:"file"`
-	Stopped bool               `json:"stopped,omitempty"` // with every commit in the bucket
-	WAL     dbfile.WALPosition `json:"wal,omitzero"`      // the end of the WAL that the stop emptied into the file
+	Version  int                `json:"version"`
+	File     dbfile.Seal        `json:"file"`
+	Stopped  bool               `json:"stopped,omitempty"`  // with every commit in the bucket
+	WAL      dbfile.WALPosition `json:"wal,omitzero"`       // the end of the WAL that the stop emptied into the file
+	Changed  int64              `json:"ctime_ns,omitempty"` // of the file after that stop
+	EmptyWAL dbfile.Seal        `json:"empty_wal,omitzero"`
 }
 
 // loadSeal also reports whether the file is still as recorded.
@@ -25,7 +29,22 @@ func (d *database) loadSeal() (r sealRecord, intact bool) {
 		return sealRecord{}, false
 	}
 	now, err := dbfile.ReadSeal(d.Path)
-	return r, err == nil && now == r.File
+	if err != nil || now != r.File {
+		return r, false
+	}
+	if !r.Stopped || changeTime(d.Path) == r.Changed {
+		return r, true
+	}
+	// Both a chown and a write whose mtime was put back change only the ctime. The write has used the WAL.
+	wal, err := dbfile.ReadSeal(d.Path + "-wal")
+	return r, err == nil && wal == r.EmptyWAL
+}
+
+// changeTime returns a file's ctime in nanoseconds, or 0.
+func changeTime(path string) int64 {
+	var info unix.Stat_t
+	_ = unix.Stat(path, &info)
+	return info.Ctim.Nano()
 }
 
 func (d *database) saveSeal(r sealRecord) {
@@ -56,7 +75,8 @@ func (n *node) sealFiles() {
 		if err != nil {
 			d.Log.Info("cannot empty the checkpointed WAL", "path", d.shown, "error", err)
 		}
-		d.saveSeal(sealRecord{File: file, Stopped: true, WAL: end})
+		wal, _ := dbfile.ReadSeal(d.Path + "-wal")
+		d.saveSeal(sealRecord{File: file, Stopped: true, WAL: end, Changed: changeTime(d.Path), EmptyWAL: wal})
 		return nil
 	}
 	_ = seal(n.database)
@@ -76,8 +96,12 @@ func (p *primary) pinSealed(e *replica.Epoch, txid uint64) bool {
 	r, intact := p.loadSeal()
 	staged := p.lastStaged(e.Number)
 	last := uint64(staged.MaxTXID)
-	equalsStaged := intact && r.WAL.Frames > 0 && r.WAL == dbfile.PositionOf(staged)
-	if !equalsStaged || last < txid {
+	stoppedThere := r.WAL.Frames > 0 && r.WAL == dbfile.PositionOf(staged)
+	if !stoppedThere || last < txid {
+		return false
+	}
+	if !intact {
+		p.Log.Info("uploading a snapshot", "reason", "the file was changed or touched while holdfast was stopped")
 		return false
 	}
 	if p.db.Retain(e.Database, e.Number) != nil {

@@ -183,9 +183,21 @@ func TestReadDuringAStopCostsNoSnapshot(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host().insert("a")
 	a.once(0, "stopped epoch=1")
-	a.check(os.Chmod(a.exec("SELECT * FROM t").db, 0o660))
+	a.exec("SELECT * FROM t").once(0, "stopped epoch=1")
+	a.check(os.Chmod(a.db, 0o660))
 	a.run(4, "another URL", "replicate", a.db, "file://"+t.TempDir())
 	a.once(0, "stopped epoch=1")
+}
+
+func TestWriteDuringAStopThatKeepsTheTime(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a := onDirectory(t).host().insert("a")
+	a.once(0, "stopped epoch=1")
+	before, err := os.Stat(a.db)
+	a.check(err)
+	a.check(os.Chtimes(a.insert("b").db, before.ModTime(), before.ModTime()))
+	a.once(0, "complete=true")
+	a.restored().has("a b ")
 }
 
 func TestEditedBackupOfTheCurrentWAL(t *testing.T) {
