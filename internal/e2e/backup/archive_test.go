@@ -146,7 +146,7 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	pruned := c.awaitBackupAfter(first).Archive.LastBackupID
 	c.awaitBackupAfter(c.awaitBackupAfter(pruned).Archive.LastBackupID)
 	c.Await("two backups and the verified first one", func(s api.Status) bool {
-		return s.Archive != nil && s.Archive.Backups == 3 && !s.Archive.LastVerified.IsZero()
+		return s.Archive.Backups == 3 && !s.Archive.LastVerified.IsZero()
 	})
 	load.Verify()
 	c.awaitArchived()

@@ -172,6 +172,7 @@ func TestReinitRefusesWithoutASoundSource(t *testing.T) {
 	primary, standbys := c.Primary(), c.Standbys()
 	c.damageRelation(primary, "public.t1", zeroBlock)
 	c.damageRelation(standbys[0], "public.t2", zeroBlock)
+	primary.MustRun("pause") // or the damaged standby may repair itself first, and be a sound source
 	if r := primary.Run("reinit", standbys[1].Name); r.Code != 4 || !strings.Contains(r.Stderr, "every other member has damaged pages") {
 		t.Errorf("reinit of the only sound member: %s", r)
 	}
