@@ -55,8 +55,8 @@ func (m *machine) followStep() {
 	if !m.mayFollow() || m.op.id != 0 || m.destroyV != 0 || m.overload.shedding {
 		return
 	}
-	if m.pg.AtLeast && len(m.pg.History) == 0 && !m.pg.Running && !m.pg.NeedsClone {
-		return // the WAL of a new directory has not been read yet, which is no reason to replace it
+	if m.awaitsWALScan() {
+		return
 	}
 	if want := m.wantsRebuild(); want != rebuildNone {
 		if m.mayRebuild() || m.is(RecloneInS) {
@@ -98,6 +98,13 @@ func (m *machine) followStep() {
 		m.follow.epoch, m.follow.loneAt = 0, 0 // the reload may not have acted: ask again
 	}
 	m.standbySSN()
+}
+
+// awaitsWALScan reports whether a stopped directory cannot be judged yet. A new one would be replaced
+// for nothing, and a former primary may have written WAL since it was last seen.
+func (m *machine) awaitsWALScan() bool {
+	unread := m.pg.AtLeast && !m.pg.Running && !m.pg.NeedsClone
+	return unread && (len(m.pg.History) == 0 || m.pg.Primary)
 }
 
 // standbySSN keeps the permit of a member that may be promoted within S, so

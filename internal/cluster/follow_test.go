@@ -16,3 +16,16 @@ func TestUnreadDirectoryIsNotRebuilt(t *testing.T) {
 		}
 	}
 }
+
+// The end of its own WAL tells whether it has diverged, and whether it has overwritten lost commits.
+func TestFormerPrimaryFollowsOnlyOnceItsWALIsRead(t *testing.T) {
+	for _, unread := range []bool{true, false} {
+		chain := []Branch{{Epoch: 1, Timeline: 1}, {Epoch: 2, Timeline: 2, Fork: 100}}
+		m := &machine{State: State{cfg: Config{Self: "b"}, known: true, pgKnown: true, disk: Disk{Incarnation: 2},
+			cluster: ClusterState{Epoch: 2, Named: 2, Primary: Member{Node: "a", Incarnation: 1}, Nodes: []Node{{ID: "a"}, {ID: "b"}}, Chain: chain},
+			pg:      Postgres{Exists: true, Headroom: true, Primary: true, Incarnation: 2, History: chain[:1], End: 80, Replayable: 80, AtLeast: unread}}}
+		if m.followStep(); (m.op.kind == opFollow) == unread {
+			t.Errorf("unread %v: the operation is %d", unread, m.op.kind)
+		}
+	}
+}
