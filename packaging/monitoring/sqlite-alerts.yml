@@ -6,16 +6,16 @@ groups:
     rules:
       # No "for": these alarms have waited already, or may not outlast a crash loop.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm!~"no_primary|no_role|failover_not_ready|standby_stalled"} == 1
+        expr: holdfast_sqlite_alarm{alarm!~"no_primary|no_role|replica_lag|failover_not_ready|standby_stalled"} == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
       # A restart raises these for a moment. Keep "for" above the scrape interval.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm=~"no_primary|no_role"} == 1
+        expr: holdfast_sqlite_alarm{alarm=~"no_primary|no_role|replica_lag"} == 1
         for: 30s
-        labels: {severity: critical, about: role}
+        labels: {severity: critical, waited: 30s}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
@@ -23,7 +23,7 @@ groups:
       - alert: HoldfastSQLiteAlarm
         expr: holdfast_sqlite_alarm{alarm=~"failover_not_ready|standby_stalled"} == 1
         for: 10m
-        labels: {severity: critical, about: standby}
+        labels: {severity: critical, waited: 10m}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
@@ -42,8 +42,11 @@ groups:
         annotations:
           summary: "No host accepts writes for {{ $labels.replica }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
+      # A host has 10 minutes to reboot while another one is the primary.
       - alert: HoldfastSQLiteDown
-        expr: up{job="holdfast-sqlite"} == 0
+        expr: >-
+          up{job="holdfast-sqlite"} == 0 unless on (instance)
+          (last_over_time(holdfast_sqlite_primary[10m]) and on (replica) holdfast_sqlite_primary == 1)
         for: 30s
         labels: {severity: critical}
         annotations:

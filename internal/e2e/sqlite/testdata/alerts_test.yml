@@ -23,6 +23,7 @@ tests:
     input_series:
       - {series: 'holdfast_sqlite_alarm{alarm="no_primary"}', values: 0 1 0x60}
       - {series: 'holdfast_sqlite_alarm{alarm="no_role"}', values: 0 1 0x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="replica_lag"}', values: 0 1 0x60}
       - {series: 'holdfast_sqlite_alarm{alarm="failover_not_ready"}', values: 0 1x20 0x40}
       - {series: 'holdfast_sqlite_alarm{alarm="standby_stalled"}', values: 0 1x20 0x40}
     promql_expr_test:
@@ -38,3 +39,22 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30s, exp_samples: [{value: 2}]}
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 4}]}
+
+  - name: only a host that is covered by a primary may be down for a while
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_sqlite_primary{replica="r",instance="successor"}', values: 0 1x60}
+      - {series: 'holdfast_sqlite_primary{replica="r",instance="replaced"}', values: 1 stale}
+      - {series: 'holdfast_sqlite_primary{replica="s",instance="alone"}', values: 1 stale}
+      - {series: 'up{job="holdfast-sqlite",instance="replaced"}', values: 1 0x60}
+      - {series: 'up{job="holdfast-sqlite",instance="alone"}', values: 1 0x60}
+    promql_expr_test:
+      - {expr: &firing 'count by (instance) (ALERTS{alertstate="firing"})', eval_time: 45s, exp_samples: [&alone {labels: '{instance="alone"}', value: 1}]}
+      - {expr: *firing, eval_time: 9m, exp_samples: [*alone]}
+      - {expr: *firing, eval_time: 11m, exp_samples: [*alone, {labels: '{instance="replaced"}', value: 1}]}
+
+  - name: a crash loop pages at its first scrape
+    input_series:
+      - {series: 'holdfast_sqlite_alarm{alarm="application_failing"}', values: 1 stale}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 0s, exp_samples: [{value: 1}]}
