@@ -129,7 +129,8 @@ type episode struct {
 	doubted     time.Time // likewise, or a part of its incident
 	absentAt    time.Time // when it was last known not to be there
 	sightings   int
-	severeSince time.Time // when its severity last rose
+	severeSince time.Time     // when its severity last rose
+	seenFor     time.Duration // since then, without its breaks
 	gistSince   time.Time
 	explained   bool      // a fault that was told accounts for it
 	backAt      time.Time // when it returned after a pause that would have been an end
@@ -170,6 +171,7 @@ func (t *tracker) merge(now time.Time, records []Record) {
 
 // observe takes an observation, and returns how many faults were given up without being told.
 func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (dropped int) {
+	elapsed := now.Sub(t.now)
 	t.now, t.seen = now, o
 	var elsewhere []string
 	for _, peer := range slices.Concat(o.Before, o.After) {
@@ -191,7 +193,9 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 			e.gistSince = now
 		}
 		if e.sightings == 0 || f.Severity.rank() > e.Severity.rank() {
-			e.severeSince = now
+			e.severeSince, e.seenFor = now, 0
+		} else {
+			e.seenFor += elapsed
 		}
 		e.Fault, e.last, e.lasted, e.doubted, t.episodes[f.Key] = f, now, now, now, e
 		e.sightings++
@@ -237,7 +241,7 @@ func (t *tracker) ended(e *episode) bool {
 func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 	r, known := t.told[recordKey{to, e.Key}]
 	n = Notice{Fault: e.Fault, State: Firing, Since: e.first, Flapping: t.ends(e.Key) >= flapEnds}
-	ripe := e.last.Sub(e.severeSince) > e.Delay-Interval/2
+	ripe := e.seenFor > e.Delay-Interval/2
 	untold := ripe && e.sightings > 1 && e.last.After(r.at)
 	switch {
 	case to.Channel == ByPing || to.Channel == e.Except:

@@ -16,6 +16,7 @@ type world struct {
 	hosts      [3]*tracker
 	elapsed    time.Duration
 	faults     []string
+	delay      time.Duration
 	silent     []string
 	unhealthy  string
 	only, text string
@@ -60,7 +61,7 @@ func (w *world) run(d time.Duration) string {
 func (w *world) step(i int, reports [3]Report) {
 	o := Observation{Silent: w.silent, Only: w.only, Unhealthy: w.unhealthy}
 	for _, key := range w.faults {
-		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Event: key == "event"})
+		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Delay: w.delay, Event: key == "event"})
 	}
 	if w.blind[i] > 0 {
 		o.Faults = nil
@@ -122,6 +123,50 @@ func TestBlipIsNotTold(t *testing.T) {
 	w.want(t, Interval, "")
 	w.faults = nil
 	w.want(t, time.Hour, "")
+}
+
+func TestBreaksDoNotCountTowardsTheDelay(t *testing.T) {
+	// A letter is one observation: x with the fault, - without it, and ? while its source is silent.
+	for observations, want := range map[string]string{
+		"x--x":       "",
+		"xx-x":       "",
+		"x--xx":      "",
+		"xxxx":       "down firing",
+		"xx????xx":   "down firing",
+		"xx-xx":      "down firing",
+		"x--x--x--x": "down firing",
+	} {
+		w, got := sickWorld(), ""
+		w.delay = Gather
+		for _, letter := range observations {
+			w.faults = map[rune][]string{'x': {"down"}}[letter]
+			w.silent = map[rune][]string{'?': {"b"}}[letter]
+			got += w.run(Interval)
+		}
+		if got != want {
+			t.Errorf("%s: got %q, want %q", observations, got, want)
+		}
+		w.faults = nil
+		w.want(t, time.Hour, strings.Replace(want, "firing", "resolved", 1))
+	}
+}
+
+// A fault that has flapped ends only after a long quiet time, which must not join two restarts.
+func TestBlipsAfterFlappingAreNotTold(t *testing.T) {
+	w := sickWorld()
+	w.delay = Gather
+	for range flapEnds {
+		for _, w.faults = range [][]string{{"down"}, nil} {
+			w.run(time.Minute)
+		}
+	}
+	w.want(t, flapQuiet, "")
+	for range 2 {
+		w.faults = []string{"down"}
+		w.want(t, Interval, "")
+		w.faults = nil
+		w.want(t, 10*time.Minute, "")
+	}
 }
 
 func TestAnotherHostTakesOver(t *testing.T) {
