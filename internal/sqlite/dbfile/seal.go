@@ -104,7 +104,7 @@ func (d *DB) FirstIncrement(s Seal, txid uint64) ([]byte, error) {
 		return nil, err
 	}
 	if now != s {
-		return nil, errors.New("another program has written to the file since the promotion")
+		return nil, errors.New("another program has written to the file since the promotion or the last stop")
 	}
 	return encodePage(page, ltx.Header{
 		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: uint32(len(page)), Commit: uint32(s.Size / int64(len(page))),
