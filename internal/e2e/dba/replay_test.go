@@ -35,8 +35,8 @@ func repeat(t testing.TB, step func(context.Context)) (stop func()) {
 }
 
 // slowReplay lets each standby's startup process run for a fortieth of the time, until it is
-// told to end recovery. On a busy machine its turns last longer than planned. With even, so do the pauses.
-func slowReplay(t testing.TB, c *clustertest.Cluster, even bool) {
+// told to end recovery. On a busy machine its turns last longer than planned, and so do the pauses.
+func slowReplay(t testing.TB, c *clustertest.Cluster) {
 	for _, n := range c.Standbys() {
 		pid, err := strconv.Atoi(n.Exec("postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"))
 		if err != nil {
@@ -52,9 +52,8 @@ func slowReplay(t testing.TB, c *clustertest.Cluster, even bool) {
 			time.Sleep(pause)
 			began := time.Now()
 			_ = startup.Signal(syscall.SIGCONT)
-			if time.Sleep(time.Millisecond); even {
-				pause = min(40*time.Since(began), 400*time.Millisecond)
-			}
+			time.Sleep(time.Millisecond)
+			pause = min(40*time.Since(began), 400*time.Millisecond)
 		})
 	}
 }
@@ -98,7 +97,7 @@ func TestReplayBacklog(t *testing.T) {
 		}
 		return nil
 	})
-	slowReplay(t, d.Cluster, false)
+	slowReplay(t, d.Cluster)
 	shortTransactions(t, primary)
 	limitReplay(d.Cluster, "1s", false)
 	s := d.Await("a slow expected failover", func(s api.Status) bool {
@@ -144,7 +143,7 @@ func BenchmarkFailoverUnderBacklog(b *testing.B) {
 			c := clustertest.Start(b, clustertest.Options{})
 			primary, load := c.Primary(), c.StartLoad()
 			limitReplay(c, "500ms", throttle)
-			slowReplay(b, c, true)
+			slowReplay(b, c)
 			shortTransactions(b, primary)
 			time.Sleep(10 * time.Second)
 			s := c.Await("an expected failover time", func(s api.Status) bool { return s.ExpectedFailover != nil && s.ExpectedFailover.Seconds != nil })
