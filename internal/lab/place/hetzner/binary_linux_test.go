@@ -1,6 +1,7 @@
 package hetzner_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -40,8 +41,10 @@ func newUser(t *testing.T, backend hcloudtest.Backend) user {
 	return u
 }
 
-func (u user) command(args string) *exec.Cmd {
-	cmd := exec.CommandContext(u.t.Context(), testbin.Build(u.t), strings.Fields(args)...)
+func (u user) command(args string) *exec.Cmd { return u.commandContext(u.t.Context(), args) }
+
+func (u user) commandContext(ctx context.Context, args string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, testbin.Build(u.t), strings.Fields(args)...)
 	cmd.Dir = u.home
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + u.home, "HCLOUD_ENDPOINT=" + u.api.URL, "HCLOUD_TOKEN=" + hcloudtest.Token, "AWS_EC2_METADATA_DISABLED=true"}
 	return cmd
@@ -61,12 +64,24 @@ func (u user) expect(cmd *exec.Cmd, success bool, wants ...string) {
 	}
 }
 
-// signalAt signals cmd during the first API call that ends in suffix.
-func (u user) signalAt(cmd *exec.Cmd, suffix string, signal syscall.Signal) *exec.Cmd {
-	sent := false
+// signalAt returns a command that is signalled during the first API call that ends in suffix.
+func (u user) signalAt(args, suffix string, signal syscall.Signal) *exec.Cmd {
+	ctx, cancel := context.WithCancel(u.t.Context())
+	u.t.Cleanup(cancel)
+	cmd, sent := u.commandContext(ctx, args), make(chan struct{})
+	cmd.Cancel = func() error { // the API's goroutine would race with Start for cmd.Process
+		defer close(sent)
+		_ = cmd.Process.Signal(signal)
+		return os.ErrProcessDone // leaves the result to the exit code
+	}
 	u.api.Intercept(func(_ int, call string) hcloudtest.Fault {
-		if !sent && strings.HasSuffix(call, suffix) {
-			sent = cmd.Process.Signal(signal) == nil
+		if strings.HasSuffix(call, suffix) {
+			cancel()
+			select {
+			case <-sent:
+			case <-time.After(time.Minute):
+				u.t.Errorf("the command had ended before %s", call)
+			}
 		}
 		return hcloudtest.Fault{}
 	})
@@ -91,7 +106,7 @@ func TestNothingIsCreatedWithoutConsent(t *testing.T) {
 func TestCleanAfterKill(t *testing.T) {
 	t.Parallel()
 	u := newUser(t, nil)
-	u.expect(u.signalAt(u.command(runPublished+" --yes"), "POST /volumes", syscall.SIGKILL), false)
+	u.expect(u.signalAt(runPublished+" --yes", "POST /volumes", syscall.SIGKILL), false)
 	colleague := user{t, u.api, t.TempDir()}
 	colleague.expect(colleague.command("lab clean --place hetzner"), true, "another user or machine")
 	u.expect(u.command("lab clean --place hetzner"), true, "server holdfast-", "volume holdfast-")
@@ -133,7 +148,7 @@ func TestStudy(t *testing.T) {
 
 func TestInterruptAndResume(t *testing.T) {
 	u := newStudy(t, "{setup: pg-single, disk: cloud-volume}")
-	u.expect(u.signalAt(u.command("lab run study.yaml --out run --yes"), "/poweroff", syscall.SIGINT), false, "none is left", "0.11")
+	u.expect(u.signalAt("lab run study.yaml --out run --yes", "/poweroff", syscall.SIGINT), false, "none is left", "0.11")
 	u.expect(u.command("lab resume run --yes"), true, "Cost: 0.22 EUR")
 }
 
