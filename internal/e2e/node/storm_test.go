@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -112,10 +113,31 @@ func newStorm(t *testing.T, onStandbys bool) *storm {
 	s := &storm{trio: newTrioWith(t, oneCPU, "local-nvme", "--archive", sharedArchive(t)), onStandbys: onStandbys, ended: make(chan error, 1)}
 	s.slack = time.Minute
 	s.findTargets()
+	if testenv.Race() {
+		s.offsetRaceDetector()
+	}
 	var stop context.CancelFunc
 	s.ctx, stop = context.WithCancel(t.Context())
 	t.Cleanup(func() { stop(); s.sessions.Wait() })
 	return s
+}
+
+// offsetRaceDetector gives the targets' agents seven times their CPU weight. A storm leaves an
+// agent a tenth of a CPU, and the detector multiplies what it needs.
+func (s *storm) offsetRaceDetector() {
+	const nice = -9
+	for _, host := range s.targets {
+		agent := fmt.Sprint("/proc/", s.procs[host].Pid())
+		if err := os.WriteFile(agent+"/autogroup", fmt.Append(nil, nice), 0); !errors.Is(err, os.ErrNotExist) {
+			s.must(err)
+		}
+		threads, err := os.ReadDir(agent + "/task")
+		s.must(err)
+		for _, thread := range threads {
+			tid, _ := strconv.Atoi(thread.Name())
+			_ = syscall.Setpriority(syscall.PRIO_PROCESS, tid, nice) // it may have ended
+		}
+	}
 }
 
 func (s *storm) findTargets() {
