@@ -143,20 +143,29 @@ func (n *Node) processes() (pids []int) {
 	return pids
 }
 
-// freeze stops all of the node's processes, including those that are forked meanwhile.
-func (n *Node) freeze() {
-	for before, stopped := -1, 0; stopped != before; {
-		before, stopped = stopped, n.Signal(syscall.SIGSTOP)
+// freeze stops all of the node's processes, including those that are forked meanwhile, and returns them.
+func (n *Node) freeze() map[int]bool {
+	stopped := map[int]bool{}
+	for before := -1; len(stopped) != before; {
+		before = len(stopped)
+		for _, pid := range n.processes() {
+			_ = syscall.Kill(pid, syscall.SIGSTOP)
+			stopped[pid] = true
+		}
 	}
+	return stopped
 }
 
 // Kill ends all of the node's processes at once, as a crash of the host would, except
 // that unflushed data survives and connections are reset.
 func (n *Node) Kill() {
-	n.freeze() // so that none reacts to the death of another, or creates more shared memory
+	frozen := n.freeze() // so that none reacts to the death of another, or creates more shared memory
 	for _, pid := range n.processes() {
 		release := testenv.SharedMemory(pid)
 		release()
+	}
+	for pid := range frozen { // on an unmounted disk, a new backend is no longer found once it has set its title
+		_ = syscall.Kill(pid, syscall.SIGKILL)
 	}
 	for deadline := time.Now().Add(Timeout); n.Signal(syscall.SIGKILL) > 0 || n.Running(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
