@@ -4,16 +4,23 @@ groups:
   - name: holdfast-sqlite
     interval: 5s
     rules:
-      # No "for": these alarms have waited already, or may not outlast a crash loop.
+      # No "for": these alarms have waited already. The range bridges the failed scrapes of a crash loop.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm!~"no_primary|no_role|replica_lag|failover_not_ready|standby_stalled"} == 1
+        expr: max_over_time(holdfast_sqlite_alarm{alarm!~"bucket_unreachable|no_role|no_primary|replica_lag|failover_not_ready|standby_stalled"}[2m]) == 1
         labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
+
+      # One short outage of the bucket pages nobody. Several add up to more than 30 s.
+      - alert: HoldfastSQLiteAlarm
+        expr: sum_over_time(holdfast_sqlite_alarm{alarm=~"bucket_unreachable|no_role"}[5m:5s]) * 5 > 30
+        labels: {severity: critical, waited: 30s of 5m}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
       # A restart raises these for a moment. Keep "for" above the scrape interval.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm=~"no_primary|no_role|replica_lag"} == 1
+        expr: holdfast_sqlite_alarm{alarm=~"no_primary|replica_lag"} == 1
         for: 30s
         labels: {severity: critical, waited: 30s}
         annotations:

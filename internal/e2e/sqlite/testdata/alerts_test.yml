@@ -58,3 +58,23 @@ tests:
       - {series: 'holdfast_sqlite_alarm{alarm="application_failing"}', values: 1 stale}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 0s, exp_samples: [{value: 1}]}
+
+  - name: a crash loop is one alert, although most scrapes fail
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_sqlite_alarm{alarm="application_failing"}', values: 1 stale _x3 1 stale _x3 1 0x20}
+    promql_expr_test:
+      - {expr: 'max_over_time(absent(ALERTS{alertstate="firing"})[150s:5s])', eval_time: 150s, exp_samples: []}
+      - {expr: ALERTS, eval_time: 5m, exp_samples: []}
+
+  - name: a short outage of the bucket pages only if it keeps returning
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_sqlite_alarm{instance="once",alarm="bucket_unreachable"}', values: 0 1 1 0x40}
+      - {series: 'holdfast_sqlite_alarm{instance="flaky",alarm="bucket_unreachable"}', values: 0 1 0x3 1 0x3 1 0x30}
+      - {series: 'holdfast_sqlite_alarm{instance="flaky",alarm="no_role"}', values: 0 1 0x3 1 0x3 1 0x30}
+    promql_expr_test:
+      - expr: count by (instance) (count_over_time(ALERTS{alertstate="firing"}[10m]))
+        eval_time: 10m
+        exp_samples: [{labels: '{instance="flaky"}', value: 2}]
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
