@@ -55,17 +55,23 @@ func atOnce(r notify.Rule) notify.Rule {
 	return r
 }
 
+// recurring is for the effects of a flaky bucket, whose outages are each too short to be told.
+func recurring(r notify.Rule) notify.Rule {
+	r.Memory = 2 * time.Minute
+	return r
+}
+
 var rules = notify.Rules{
-	replica.AlarmBucket: rule(notify.Critical, "New commits exist only on the primary's disk.",
-		"Check the network, the credentials and the store's status page. Uploads resume by themselves."),
+	replica.AlarmBucket: recurring(rule(notify.Critical, "New commits exist only on the primary's disk.",
+		"Check the network, the credentials and the store's status page. Uploads resume by themselves.")),
 	replica.AlarmLag: rule(notify.Critical, "The latest commits exist only on the primary's disk, and a failover would lose them.",
 		"Fix the cause in the message, and check with `holdfast sqlite status`.", replica.AlarmUnwritable),
 	replica.AlarmUnrestorable: rule(notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
 		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."),
 	replica.AlarmNoPrimary: rule(notify.Critical, "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
 		"Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`.", replica.AlarmApplication),
-	replica.AlarmNoRole: rule(notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
-		"Keep its files, and fix the cause in the message. The host keeps trying."),
+	replica.AlarmNoRole: recurring(rule(notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
+		"Keep its files, and fix the cause in the message. The host keeps trying.")),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
 	replica.AlarmApplication: atOnce(rule(notify.Critical, "This loses no commits, but the application does not serve.",

@@ -214,6 +214,23 @@ func TestNotifyOfABucketOutageOnce(t *testing.T) {
 	}
 }
 
+// Each outage stops the application, but ends before it could be told.
+func TestFlakyBucketIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	r := f.notifying("")
+	a := f.launch(f.add()).healthy()
+	for range notify.Gather/notify.Interval + 1 {
+		a.alarms("no_role", a.disconnect)
+		time.Sleep(notify.Interval)
+		a.reconnect()
+		a.healthy()
+		time.Sleep(notify.Gather + notify.Interval)
+	}
+	r.hears("firing no_role")
+	r.hears("resolved no_role")
+}
+
 // The application serves throughout, also while only the standbys read the primary's old heartbeat.
 func TestOutageWithPromisesIsNoLossOfThePrimary(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -25,6 +25,7 @@ const Gather = 3 * Interval
 type Rule struct {
 	Severity Severity
 	Delay    time.Duration // for which it must last before it is told
+	Memory   time.Duration // spells that are at most this far apart add up to Delay, even if each has ended
 	Blocks   Verdicts
 	// Causes are the kinds that explain it. Between two faults of single hosts, that holds only on
 	// the same host, or if they are of the same kind.
@@ -40,7 +41,7 @@ type Rules map[string]Rule
 // Fault returns a fault of the rule's kind, which is also its key.
 func (r Rule) Fault(kind, node, source, text string) Fault {
 	return Fault{Key: kind, Kind: kind, Node: node, Source: source, Text: text,
-		Severity: r.Severity, Delay: r.Delay, Blocks: r.Blocks, Meaning: r.Meaning, Action: r.Action, Caveat: r.Caveat}
+		Severity: r.Severity, Delay: r.Delay, Memory: r.Memory, Blocks: r.Blocks, Meaning: r.Meaning, Action: r.Action, Caveat: r.Caveat}
 }
 
 // Explains reports whether one fault can be the cause of another. The effects of planned work

@@ -38,6 +38,7 @@ type Fault struct {
 	Planned string        `json:"planned,omitempty"` // the work, asked for by a person, that explains it
 	Blocks  Verdicts      `json:"blocks,omitempty"`
 	Delay   time.Duration `json:"-"` // see Rule
+	Memory  time.Duration `json:"-"`
 }
 
 // figure matches a word with a digit, and the unit after it.
@@ -138,6 +139,9 @@ type episode struct {
 	retiredAt   time.Time // from then on it explains nothing that lasts, unless it returns
 }
 
+// ripe reports whether the fault has lasted for its delay.
+func (e *episode) ripe() bool { return e.seenFor > e.Delay-Interval/2 }
+
 type recordKey struct {
 	to  Receiver
 	key string
@@ -211,7 +215,8 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 	t.link()
 	for key, e := range t.episodes {
 		pending := slices.ContainsFunc(receivers, func(to Receiver) bool { _, due := t.notice(to, e); return due })
-		if !t.ended(e) || pending && now.Sub(e.doubted) < retryFor {
+		mayAddUp := !e.ripe() && now.Sub(e.last) < e.Memory
+		if !t.ended(e) || mayAddUp || pending && now.Sub(e.doubted) < retryFor {
 			continue
 		}
 		if delete(t.episodes, key); pending {
@@ -241,7 +246,7 @@ func (t *tracker) ended(e *episode) bool {
 func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 	r, known := t.told[recordKey{to, e.Key}]
 	n = Notice{Fault: e.Fault, State: Firing, Since: e.first, Flapping: t.ends(e.Key) >= flapEnds}
-	ripe := e.seenFor > e.Delay-Interval/2
+	ripe := e.ripe()
 	untold := ripe && e.sightings > 1 && e.last.After(r.at)
 	switch {
 	case to.Channel == ByPing || to.Channel == e.Except:

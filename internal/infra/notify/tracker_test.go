@@ -17,6 +17,7 @@ type world struct {
 	elapsed    time.Duration
 	faults     []string
 	delay      time.Duration
+	memory     time.Duration
 	silent     []string
 	unhealthy  string
 	only, text string
@@ -61,7 +62,7 @@ func (w *world) run(d time.Duration) string {
 func (w *world) step(i int, reports [3]Report) {
 	o := Observation{Silent: w.silent, Only: w.only, Unhealthy: w.unhealthy}
 	for _, key := range w.faults {
-		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Delay: w.delay, Event: key == "event"})
+		o.Faults = append(o.Faults, Fault{Key: key, Text: w.text, Source: "b", Delay: w.delay, Memory: w.memory, Event: key == "event"})
 	}
 	if w.blind[i] > 0 {
 		o.Faults = nil
@@ -166,6 +167,23 @@ func TestBlipsAfterFlappingAreNotTold(t *testing.T) {
 		w.want(t, Interval, "")
 		w.faults = nil
 		w.want(t, 10*time.Minute, "")
+	}
+}
+
+func TestSpellsAddUpWithinTheMemory(t *testing.T) {
+	for apart, want := range map[time.Duration]int{30 * time.Second: flapEnds + 1, 3 * time.Minute: 0} {
+		w, got := sickWorld(), ""
+		w.delay, w.memory = Gather, 2*time.Minute
+		for range 100 {
+			w.faults = []string{"bucket"}
+			got += w.run(Interval)
+			w.faults = nil
+			got += w.run(apart)
+		}
+		got += w.run(time.Hour)
+		if strings.Count(got, "firing") != want || strings.Count(got, "resolved") != want {
+			t.Errorf("%s apart: got %q, want %d incidents", apart, got, want)
+		}
 	}
 }
 
