@@ -4,9 +4,9 @@ groups:
   - name: holdfast-sqlite
     interval: 5s
     rules:
-      # No "for": these alarms have waited already. The range bridges the failed scrapes of a crash loop.
+      # No "for": most scrapes of a crash loop fail. The range bridges them.
       - alert: HoldfastSQLiteAlarm
-        expr: max_over_time(holdfast_sqlite_alarm{alarm!~"bucket_unreachable|no_role|no_primary|replica_lag|failover_not_ready|standby_stalled"}[2m]) == 1
+        expr: max_over_time(holdfast_sqlite_alarm{alarm="application_failing"}[2m]) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
@@ -18,9 +18,9 @@ groups:
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
-      # A restart raises these for a moment. Keep "for" above the scrape interval.
+      # A start or a migration raises some of the other alarms for a moment. Keep "for" above the scrape interval.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm=~"no_primary|replica_lag"} == 1
+        expr: holdfast_sqlite_alarm{alarm!~"application_failing|bucket_unreachable|no_role|failover_not_ready|standby_stalled"} == 1
         for: 30s
         labels: {severity: critical, waited: 30s}
         annotations:

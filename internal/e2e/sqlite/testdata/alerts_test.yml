@@ -18,12 +18,14 @@ tests:
           - {labels: '{alertname="HoldfastSQLiteNoPrimary"}', value: 1}
           - {labels: '{alertname="HoldfastSQLiteDown"}', value: 1}
 
-  - name: a deploy and a reboot page nobody
+  - name: a first start, a deploy and a reboot page nobody
     interval: 15s
     input_series:
       - {series: 'holdfast_sqlite_alarm{alarm="no_primary"}', values: 0 1 0x60}
       - {series: 'holdfast_sqlite_alarm{alarm="no_role"}', values: 0 1 0x60}
       - {series: 'holdfast_sqlite_alarm{alarm="replica_lag"}', values: 0 1 0x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="write_locked"}', values: 0 1 0x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="not_restorable"}', values: 1 0x60}
       - {series: 'holdfast_sqlite_alarm{alarm="failover_not_ready"}', values: 0 1x20 0x40}
       - {series: 'holdfast_sqlite_alarm{alarm="standby_stalled"}', values: 0 1x20 0x40}
     promql_expr_test:
@@ -34,11 +36,13 @@ tests:
     input_series:
       - {series: 'holdfast_sqlite_alarm{alarm="no_primary"}', values: 1x60}
       - {series: 'holdfast_sqlite_alarm{alarm="no_role"}', values: 1x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="write_locked"}', values: 1x60}
+      - {series: 'holdfast_sqlite_alarm{alarm="not_restorable"}', values: 1x60}
       - {series: 'holdfast_sqlite_alarm{alarm="failover_not_ready"}', values: 1x60}
       - {series: 'holdfast_sqlite_alarm{alarm="standby_stalled"}', values: 1x60}
     promql_expr_test:
-      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30s, exp_samples: [{value: 2}]}
-      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 4}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 30s, exp_samples: [{value: 4}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{value: 6}]}
 
   - name: only a host that is covered by a primary may be down for a while
     interval: 15s
