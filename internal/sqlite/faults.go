@@ -55,7 +55,7 @@ func atOnce(r notify.Rule) notify.Rule {
 	return r
 }
 
-// recurring is for the effects of a flaky bucket, whose outages are each too short to be told.
+// recurring is for a flaky bucket or application, whose outages are each too short to be told.
 func recurring(r notify.Rule) notify.Rule {
 	r.Memory = 2 * time.Minute
 	return r
@@ -74,8 +74,8 @@ var rules = notify.Rules{
 		"Keep its files, and fix the cause in the message. The host keeps trying.")),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
 		"Free disk space, or find what changed the file. `holdfast sqlite run` hands over once a standby is ready."),
-	replica.AlarmApplication: atOnce(rule(notify.Critical, "This loses no commits, but the application does not serve.",
-		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host.")),
+	replica.AlarmApplication: recurring(atOnce(rule(notify.Critical, "This loses no commits, but the application does not serve.",
+		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host."))),
 	replica.AlarmWriteLock: rule(notify.Critical, "This loses no commits, but no other commit succeeds.",
 		"End the process that the message names, unless it is a migration."),
 	replica.AlarmExclusive: rule(notify.Critical, "This loses no commits, but that process cannot use the database.",

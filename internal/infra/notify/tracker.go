@@ -215,7 +215,8 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 	t.link()
 	for key, e := range t.episodes {
 		pending := slices.ContainsFunc(receivers, func(to Receiver) bool { _, due := t.notice(to, e); return due })
-		mayAddUp := !e.ripe() && now.Sub(e.last) < e.Memory
+		tooBrief := !e.ripe() || e.sightings == 1
+		mayAddUp := tooBrief && now.Sub(e.last) < e.Memory
 		if !t.ended(e) || mayAddUp || pending && now.Sub(e.doubted) < retryFor {
 			continue
 		}

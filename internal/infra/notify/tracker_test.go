@@ -187,6 +187,16 @@ func TestSpellsAddUpWithinTheMemory(t *testing.T) {
 	}
 }
 
+func TestSecondBlipWithinTheMemoryIsTold(t *testing.T) {
+	w := sickWorld("application")
+	w.memory = 2 * time.Minute
+	w.want(t, Interval, "")
+	w.faults = nil
+	w.want(t, time.Minute, "")
+	w.faults = []string{"application"}
+	w.want(t, Interval, "application firing")
+}
+
 func TestAnotherHostTakesOver(t *testing.T) {
 	w := sickWorld("disk")
 	w.cut[0], w.cut[1] = true, true
