@@ -159,6 +159,36 @@ func Children(dir string, postmaster int) []Process {
 	return out
 }
 
+// ChildrenSince is Children, but may leave out those that started before t. Its cost does not grow with their number.
+func ChildrenSince(dir string, postmaster int, t time.Time) (out []Process) {
+	pids, listed := childPIDs(postmaster)
+	if !listed {
+		return Children(dir, postmaster)
+	}
+	first := ticksAt(t)
+	for _, pid := range slices.Backward(pids) { // the kernel lists the oldest first
+		p, ok := Read(pid)
+		if !ok || p.PPID != postmaster {
+			continue
+		}
+		if p.Start != 0 && p.Start < first { // some sandboxes show no start time
+			break
+		}
+		p.Title = Title(pid)
+		out = append(out, p)
+	}
+	return out
+}
+
+// ticksAt returns a lower bound for the Start of a process that started at t.
+func ticksAt(t time.Time) uint64 {
+	const perSecond, rounding = 100, 2
+	var uptime float64
+	data, _ := os.ReadFile("/proc/uptime")
+	_, _ = fmt.Sscan(string(data), &uptime)
+	return uint64(max((uptime-time.Since(t).Seconds())*perSecond-rounding, 0))
+}
+
 // childPIDs returns false if the kernel has no list of children.
 func childPIDs(parent int) (pids []int, listed bool) {
 	list, err := entry(os.ReadFile, parent, fmt.Sprintf("task/%d/children", parent))

@@ -1,6 +1,14 @@
 package proc
 
-import "testing"
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+)
 
 func TestParseStatRejectsBadInput(t *testing.T) {
 	for _, bad := range []string{"", "1 (x", "1 (postgres) Z 1 2", "1 (a b) c) S"} {
@@ -29,4 +37,35 @@ func FuzzParseActivity(f *testing.F) {
 			t.Errorf("%q is in two states", stat)
 		}
 	})
+}
+
+func TestChildrenSince(t *testing.T) {
+	if _, listed := childPIDs(os.Getpid()); !listed {
+		t.Skip("this kernel has no list of children")
+	}
+	parent := exec.CommandContext(t.Context(), "sh", "-c", "while read -r _; do sleep 60 & echo $!; done")
+	parent.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	in, _ := parent.StdinPipe()
+	out, _ := parent.StdoutPipe()
+	if err := parent.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = syscall.Kill(-parent.Process.Pid, syscall.SIGKILL), parent.Wait() }()
+	fork := func() (pid int) {
+		_, _ = fmt.Fprintln(in)
+		if _, err := fmt.Fscan(out, &pid); err != nil {
+			t.Fatal(err)
+		}
+		return pid
+	}
+	old := fork()
+	time.Sleep(time.Second) // start times are coarse
+	since := time.Now()
+	first, second := fork(), fork()
+	for from, want := range map[time.Time][]int{since: {second, first}, {}: {second, first, old}} {
+		got := ChildrenSince("", parent.Process.Pid, from)
+		if !slices.EqualFunc(got, want, func(p Process, pid int) bool { return p.PID == pid }) {
+			t.Errorf("since %v: got %+v, want %v", from, got, want)
+		}
+	}
 }

@@ -139,13 +139,14 @@ const blockedLoginInterval = 250 * time.Millisecond
 
 // ConnectAs tries one login, and makes it the current one if it works.
 func (ss *Sessions) ConnectAs(ctx context.Context, l Login, params ...string) (*pgx.Conn, error) {
-	if ss.Logins.wasBlocked() && ss.loginWaits(l) {
+	if ss.Logins.wasBlocked() && ss.loginWaits(l, time.Time{}) {
 		return nil, errLoginBlocked // each abandoned attempt would hold a connection slot
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	began := time.Now()
 	watch := time.AfterFunc(blockedLoginInterval, func() {
-		if wait.Until(ctx, blockedLoginInterval, func() bool { return ss.loginWaits(l) }) == nil {
+		if wait.Until(ctx, blockedLoginInterval, func() bool { return ss.loginWaits(l, began) }) == nil {
 			cancel(errLoginBlocked)
 		}
 	})
@@ -158,10 +159,11 @@ func (ss *Sessions) ConnectAs(ctx context.Context, l Login, params ...string) (*
 	return c, err
 }
 
-// loginWaits reports whether a process title shows such a login waiting for a lock.
-func (ss *Sessions) loginWaits(l Login) bool {
+// loginWaits reports whether a process title shows such a login waiting for a lock. It skips older
+// sessions: logins are slow on an overloaded host, where reading every title would starve the agent.
+func (ss *Sessions) loginWaits(l Login, since time.Time) bool {
 	s := ss.postmaster.Current()
-	return s != nil && slices.ContainsFunc(proc.Children(ss.DataDir, s.PID), func(p proc.Process) bool {
+	return s != nil && slices.ContainsFunc(proc.ChildrenSince(ss.DataDir, s.PID, since), func(p proc.Process) bool {
 		_, activity, _ := strings.Cut(p.Title, ": "+l.Role+" "+l.Database+" [local] ")
 		return activity == "startup waiting" || activity == "authentication waiting"
 	})
