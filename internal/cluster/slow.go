@@ -1,6 +1,9 @@
 package cluster
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // This file tells a slow host from a dead one. A host without power is silent on every channel at
 // once. One whose kernel still answers, or that still moves WAL, gets more time. Only availability
@@ -47,8 +50,23 @@ func (m *machine) advanceClock(e Tick) {
 		if m.stalledAt = now; stall > m.cfg.Timing.Suspect {
 			m.overload.silentAt = now
 		}
+		m.excusePeers(now)
 	}
 	m.now, m.wall = now, e.Wall
+}
+
+// excusePeers treats a stalled primary's live peers as if they had answered a ping. A starved agent
+// may tick many times before it reads its sockets. A standby must not wait longer for a dead primary.
+func (m *machine) excusePeers(now time.Duration) {
+	if !m.pg.Primary {
+		return
+	}
+	m.peers = slices.Clone(m.peers)
+	for i, p := range m.peers {
+		if m.alive(p.id) {
+			m.peers[i].pingedAt = now
+		}
+	}
 }
 
 // pingSilent pings peers early enough for an answer to arrive before they count as dead.
