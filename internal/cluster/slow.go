@@ -92,7 +92,8 @@ func (m *machine) alive(id NodeID) bool {
 		return silence < t.overloadLimit()
 	}
 	serving := m.now-m.walMovedAt(p) < t.Stall || p.agentGoneAt > p.heardAt // a new agent may be starting; if not, the guard stops Postgres
-	return silence < t.Stall || serving && silence < t.SlowLimit()
+	starved := p.lateAt != 0 && p.heardAt-p.lateAt < t.Stall                // a host that freezes was prompt until then
+	return silence < t.Stall || (serving || starved) && silence < t.SlowLimit()
 }
 
 // walMovedAt returns when a peer's Postgres was last seen to send or to acknowledge WAL.

@@ -43,3 +43,38 @@ func TestSelfFenceOfAnAgentThatHearsNobody(t *testing.T) {
 		}
 	}
 }
+
+// No WAL moves in a storm of reads, so only the heartbeats tell a starved primary from a frozen one.
+func TestSilenceOfAPrimaryWithoutWrites(t *testing.T) {
+	const s, beat = time.Second, time.Second / 10
+	for _, x := range []struct {
+		name     string
+		gap, ago time.Duration // an earlier silence, and the prompt heartbeats since
+		powered  bool
+		dead     time.Duration
+	}{
+		{"frozen", 0, 0, true, 3 * s},
+		{"late before", s, s, true, 9 * s},
+		{"late long before", s, 4 * s, true, 3 * s},
+		{"late, and then without power", s, 0, false, s/2 + beat},
+	} {
+		m := &machine{State: New(Config{Self: "b", Peers: []NodeID{"a"}, Timing: Timing{Heartbeat: beat, Suspect: s / 2, Stall: 3 * s}})}
+		m.now, m.cluster.Primary.Node = time.Hour, "a"
+		var hb Heartbeat
+		m.heartbeat("a", hb)
+		m.now += x.gap
+		m.pinged(Pinged{To: "a"})
+		last := m.now + x.ago
+		for m.heartbeat("a", hb); m.now < last; m.heartbeat("a", hb) {
+			m.now += beat
+		}
+		for m.alive("a") {
+			if m.now += beat; x.powered {
+				m.pinged(Pinged{To: "a"})
+			}
+		}
+		if took := m.now - last; took != x.dead {
+			t.Errorf("%s: counts as dead after %v, want %v", x.name, took, x.dead)
+		}
+	}
+}

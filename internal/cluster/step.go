@@ -387,6 +387,9 @@ func (m *machine) heartbeat(from NodeID, hb Heartbeat) {
 	if hb.Listening && !p.hb.Listening {
 		p.postgres.failures, p.probed = 0, false
 	}
+	if p.silentAt > p.heardAt {
+		p.lateAt = m.now
+	}
 	p.heard, p.heardAt, p.hb = true, m.now, hb
 	if hb.Voter != 0 {
 		if p.voterID != hb.Voter {
