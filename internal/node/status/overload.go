@@ -63,7 +63,7 @@ func describeOverload(o cluster.Overload, sessions string) string {
 		text += fmt.Sprintf("%d Postgres processes compete for %d CPUs", l.Runnable, l.CPUs)
 	}
 	if o.Kept {
-		text += ". The last failover did not help, so this host stays the primary while it is only slow"
+		text += ". The last failover or restart did not help, so this host stays the primary while it is only slow"
 	}
 	if sessions != "" {
 		text += ". Active sessions: " + sessions
