@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -71,6 +70,15 @@ func TestStorms(t *testing.T) {
 	}
 }
 
+// Without a writer, the standbys see no WAL that would show that the primary is alive.
+func TestStormOfReads(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newStorm(t, false)
+	s.busyQueries(80)
+	time.Sleep(10 * time.Second) // the guard needs that long to lower the sessions
+	s.endure(time.Second, func() {})
+}
+
 // A new agent needs time to start on an overloaded host. The standbys and the guard wait for it.
 func TestAgentRestartInAStorm(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -113,31 +121,10 @@ func newStorm(t *testing.T, onStandbys bool) *storm {
 	s := &storm{trio: newTrioWith(t, oneCPU, "local-nvme", "--archive", sharedArchive(t)), onStandbys: onStandbys, ended: make(chan error, 1)}
 	s.slack = time.Minute
 	s.findTargets()
-	if testenv.Race() {
-		s.offsetRaceDetector()
-	}
 	var stop context.CancelFunc
 	s.ctx, stop = context.WithCancel(t.Context())
 	t.Cleanup(func() { stop(); s.sessions.Wait() })
 	return s
-}
-
-// offsetRaceDetector gives the targets' agents seven times their CPU weight. A storm leaves an
-// agent a tenth of a CPU, and the detector multiplies what it needs.
-func (s *storm) offsetRaceDetector() {
-	const nice = -9
-	for _, host := range s.targets {
-		agent := fmt.Sprint("/proc/", s.procs[host].Pid())
-		if err := os.WriteFile(agent+"/autogroup", fmt.Append(nil, nice), 0); !errors.Is(err, os.ErrNotExist) {
-			s.must(err)
-		}
-		threads, err := os.ReadDir(agent + "/task")
-		s.must(err)
-		for _, thread := range threads {
-			tid, _ := strconv.Atoi(thread.Name())
-			_ = syscall.Setpriority(syscall.PRIO_PROCESS, tid, nice) // it may have ended
-		}
-	}
 }
 
 func (s *storm) findTargets() {
@@ -320,7 +307,7 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 }
 
 // sharedArchive returns a directory that all hosts can write to.
-func sharedArchive(t *testing.T) string {
+func sharedArchive(t testing.TB) string {
 	dir, err := os.MkdirTemp("/var/tmp", "holdfast-archive-") // the hosts share /var/tmp
 	if err = cmp.Or(err, os.Chmod(dir, 0o777)); err != nil {
 		t.Fatal(err)

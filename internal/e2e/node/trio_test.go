@@ -52,6 +52,7 @@ type trio struct {
 	secret string
 	made   []map[string][]byte                 // each node's folder, by file
 	bin    string                              // where PostgreSQL's programs are
+	verify string                              // archive.verify_dir
 	env    []string                            // of the agents
 	stood  func(since time.Time) time.Duration // for how long the machine stood still
 	slack  time.Duration                       // added to the timeouts of the writer and of status
@@ -78,6 +79,7 @@ func newTrioWith(t testing.TB, env []string, disk string, flags ...string) *trio
 		t.Skip(err)
 	}
 	program := testbin.Build(t)
+	verifyDir := sharedArchive(t) // a power cut leaves a verification's files behind
 	p, err := local.New(local.Options{Binary: program, WorkDir: t.TempDir(), Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)
@@ -106,6 +108,7 @@ func newTrioWith(t testing.TB, env []string, disk string, flags ...string) *trio
 			}
 		}
 	})
+	c.verify = verifyDir
 	c.install(bin, flags)
 	for i := range c.hosts {
 		c.start(i)
@@ -137,6 +140,7 @@ func (c *trio) install(bin string, flags []string) {
 			if err != nil {
 				c.t.Fatal(err)
 			}
+			b = bytes.Replace(b, []byte("\narchive:\n"), []byte("\narchive:\n  verify_dir: "+c.verify+"\n"), 1)
 			c.made[i][f] = bytes.ReplaceAll(bytes.ReplaceAll(b, []byte(h.DataDir()), []byte(x.DataDir())), []byte(h.RunDir()), []byte(x.RunDir()))
 		}
 		c.equip(i)
