@@ -137,7 +137,7 @@ func (m *machine) suspicious() bool {
 		return true
 	}
 	if !p.heard {
-		return m.now > t.Suspect
+		return m.now > t.Suspect && !m.awaitsFirstHeartbeat(*p)
 	}
 	if !m.fresh(p.id) {
 		return !m.alive(p.id)

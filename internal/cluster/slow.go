@@ -72,10 +72,21 @@ func (m *machine) excusePeers(now time.Duration) {
 // pingSilent pings peers early enough for an answer to arrive before they count as dead.
 func (m *machine) pingSilent() {
 	for _, p := range m.peers {
-		if m.now-max(p.heardAt, p.pingedAt) > m.cfg.Timing.Suspect/2 && m.alive(p.id) {
+		if m.now-max(p.heardAt, p.pingedAt) > m.cfg.Timing.Suspect/2 && (m.alive(p.id) || m.mayYetConnect(p)) {
 			m.emit(Ping{To: p.id, Postgres: p.hb.Listening})
 		}
 	}
+}
+
+// mayYetConnect reports whether this agent is too new to have heard a peer that is too starved for a TLS handshake.
+func (m *machine) mayYetConnect(p peer) bool { return !p.heard && m.now < m.cfg.Timing.flushLimit() }
+
+// awaitsFirstHeartbeat reports whether a peer that was never heard may only be starved.
+// After a cold start no standby streams, and nobody is waited for.
+func (m *machine) awaitsFirstHeartbeat(silent peer) bool {
+	streams := func(p peer) bool { return m.fresh(p.id) && m.cluster.InS(p.hb.Member) && !p.hb.NotStreaming }
+	followed := m.pg.Upstream != "" || slices.ContainsFunc(m.peers, streams)
+	return followed && m.mayYetConnect(silent) && m.now-silent.pingedAt <= m.cfg.Timing.Suspect
 }
 
 // alive reports whether a peer is heard, or is silent but has earned more time.
@@ -125,7 +136,7 @@ func (m *machine) pinged(e Pinged) {
 	}
 	if p.pingedAt = m.now; e.AgentGone {
 		p.agentGoneAt = m.now
-	} else if !m.fresh(e.To) {
+	} else if p.heard && !m.fresh(e.To) {
 		p.silentAt = m.now
 	}
 }

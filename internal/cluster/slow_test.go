@@ -78,3 +78,41 @@ func TestSilenceOfAPrimaryWithoutWrites(t *testing.T) {
 		}
 	}
 }
+
+// A starved primary needs seconds to connect to an agent that has just started.
+func TestNewAgentWaitsForAPrimaryWhoseKernelAnswers(t *testing.T) {
+	const s, beat = time.Second, time.Second / 10
+	c := Member{Node: "c", Incarnation: 1}
+	for _, x := range []struct {
+		name         string
+		answers      time.Duration // for how long its kernel does
+		upstream     NodeID
+		otherStreams bool
+		suspected    time.Duration
+	}{
+		{"without power", 0, "a", true, s/2 + beat},
+		{"power cut later", 3 * s, "a", true, 3*s + s/2 + beat},
+		{"cold start", time.Hour, "", false, s/2 + beat},
+		{"this standby streams", time.Hour, "a", false, 30 * s},
+		{"another standby streams", time.Hour, "", true, 30 * s},
+	} {
+		m := &machine{State: New(Config{Self: "b", Peers: []NodeID{"a", "c"}, Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
+		m.cluster.Primary.Node, m.cluster.S, m.pg.Upstream = "a", []Member{c}, x.upstream
+		for !m.suspicious() {
+			if fault := m.LinkFaults(); fault != "" {
+				t.Fatalf("%s: after %v, %s", x.name, m.now, fault)
+			}
+			m.now, m.out = m.now+beat, nil
+			m.heartbeat("c", Heartbeat{Member: c, ReportsBlocked: true, NotStreaming: !x.otherStreams})
+			if m.pingSilent(); len(m.out) > 0 && m.now <= x.answers {
+				m.pinged(Pinged{To: "a"})
+			}
+		}
+		if m.now != x.suspected {
+			t.Errorf("%s: suspected after %v, want %v", x.name, m.now, x.suspected)
+		}
+		if m.heartbeat("a", Heartbeat{}); m.busy("a") {
+			t.Errorf("%s: a late first heartbeat counts as a sign of load", x.name)
+		}
+	}
+}

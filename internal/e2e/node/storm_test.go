@@ -92,6 +92,20 @@ func TestAgentRestartInAStorm(t *testing.T) {
 	s.endure(10*time.Second, func() {})
 }
 
+// New agents have never heard the primary, which is too starved to connect to them at once.
+func TestStandbyAgentsRestartInAStorm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newStorm(t, false)
+	s.busyQueries(80)
+	for _, standby := range []int{(s.primary + 1) % 3, (s.primary + 2) % 3} {
+		s.must(s.procs[standby].Signal(int(syscall.SIGKILL)))
+		time.Sleep(time.Second)
+		s.start(standby)
+	}
+	time.Sleep(10 * time.Second) // the guard needs that long to lower the sessions
+	s.endure(25*time.Second, func() {})
+}
+
 // Load does not excuse a firewall. Nobody could follow that standby, so the other one must take over.
 func TestFirewallInAStorm(t *testing.T) {
 	testenv.SkipUnlessLong(t)
