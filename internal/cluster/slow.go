@@ -73,7 +73,7 @@ func (m *machine) excusePeers(now time.Duration) {
 func (m *machine) pingSilent() {
 	for _, p := range m.peers {
 		if m.now-max(p.heardAt, p.pingedAt) > m.cfg.Timing.Suspect/2 && (m.alive(p.id) || m.mayYetConnect(p)) {
-			m.emit(Ping{To: p.id, Postgres: p.hb.Listening})
+			m.emit(Ping{To: p.id, Postgres: p.hb.Listening || !p.heard})
 		}
 	}
 }

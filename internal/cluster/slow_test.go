@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -104,7 +105,7 @@ func TestNewAgentWaitsForAPrimaryWhoseKernelAnswers(t *testing.T) {
 			}
 			m.now, m.out = m.now+beat, nil
 			m.heartbeat("c", Heartbeat{Member: c, ReportsBlocked: true, NotStreaming: !x.otherStreams})
-			if m.pingSilent(); len(m.out) > 0 && m.now <= x.answers {
+			if m.pingSilent(); slices.Contains(m.out, Effect(Ping{To: "a", Postgres: true})) && m.now <= x.answers {
 				m.pinged(Pinged{To: "a"})
 			}
 		}

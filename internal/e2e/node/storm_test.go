@@ -93,17 +93,22 @@ func TestAgentRestartInAStorm(t *testing.T) {
 }
 
 // New agents have never heard the primary, which is too starved to connect to them at once.
-func TestStandbyAgentsRestartInAStorm(t *testing.T) {
+func TestRollingAgentRestartInAStorm(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	s := newStorm(t, false)
-	s.busyQueries(80)
-	for _, standby := range []int{(s.primary + 1) % 3, (s.primary + 2) % 3} {
-		s.must(s.procs[standby].Signal(int(syscall.SIGKILL)))
-		time.Sleep(time.Second)
-		s.start(standby)
+	for name, agents := range map[string]int{"standbys": 2, "all": 3} {
+		t.Run(name, func(t *testing.T) {
+			s := newStorm(t, false)
+			s.busyQueries(80)
+			for i := range agents {
+				host := (s.primary + 1 + i) % 3
+				s.must(s.procs[host].Signal(int(syscall.SIGKILL)))
+				time.Sleep(2 * time.Second)
+				s.start(host)
+			}
+			time.Sleep(10 * time.Second) // the guard needs that long to lower the sessions
+			s.endure(25*time.Second, func() {})
+		})
 	}
-	time.Sleep(10 * time.Second) // the guard needs that long to lower the sessions
-	s.endure(25*time.Second, func() {})
 }
 
 // Load does not excuse a firewall. Nobody could follow that standby, so the other one must take over.
