@@ -107,7 +107,7 @@ func (m *machine) unfit(id NodeID) string {
 	if m.cluster.SameZoneSpare(id) {
 		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
 	}
-	return string(id) + " is not a synchronous standby and cannot be promoted"
+	return string(id) + " is not a synchronous standby and cannot be promoted: if it has just started, try again when `holdfast status` shows it as one"
 }
 
 // noTarget says why each synchronous standby cannot take over.
