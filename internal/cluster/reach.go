@@ -344,7 +344,7 @@ func (s State) LinkFaults() string {
 	for _, p := range m.peers {
 		self, peer, b := string(m.cfg.Self), string(p.id), m.blocked(m.cfg.Self, p.id)
 		if b.Silent {
-			if by := m.heardBy(p); by != "" && !m.awaitsFirstHeartbeat(p) {
+			if by := m.heardBy(p); by != "" && !m.awaitsFirstHeartbeat(p) && (p.heard || !m.starvedSinceStart()) {
 				faults = append(faults, "nothing from "+peer+" reaches "+self+", although "+string(by)+" hears it")
 			}
 			continue

@@ -81,6 +81,11 @@ func (m *machine) pingSilent() {
 // mayYetConnect reports whether this agent is too new to have heard a peer that is too starved for a TLS handshake.
 func (m *machine) mayYetConnect(p peer) bool { return !p.heard && m.now < m.cfg.Timing.flushLimit() }
 
+// starvedSinceStart reports whether this agent is new, and may itself be too starved for those handshakes.
+func (m *machine) starvedSinceStart() bool {
+	return m.busy(m.cfg.Self) && m.now+m.skipped < m.cfg.Timing.flushLimit()
+}
+
 // awaitsFirstHeartbeat reports whether a peer that was never heard may only be starved.
 // After a cold start no standby streams, and nobody is waited for.
 func (m *machine) awaitsFirstHeartbeat(silent peer) bool {
@@ -182,9 +187,12 @@ func (m *machine) loadExplainsNoQuorum() bool {
 func (m *machine) raftMerelySlow() bool {
 	connected := 0
 	for _, s := range m.pg.Senders {
-		if s.Named && m.cluster.InS(s.Member) {
+		if s.Named && (m.cluster.InS(s.Member) || !m.known) {
 			connected++
 		}
+	}
+	if !m.known { // k is unknown, so a majority of the members stands in for it
+		return m.starvedSinceStart() && (2*connected >= len(m.peers) || m.pg.SendersUnknown)
 	}
 	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.busy(m.cfg.Self)
 	return m.lead.phase != leadOff && (notReplaced || m.lead.phase < leadOpen) && m.loadExplainsNoQuorum()

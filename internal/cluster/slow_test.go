@@ -27,7 +27,7 @@ func TestSelfFenceOfAnAgentThatHearsNobody(t *testing.T) {
 		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c"}, Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
 		m.cluster = ClusterState{Primary: Member{Node: "a"}, S: []Member{b, c}, K: 1, Nodes: []Node{{ID: "a", Voter: 1}, {ID: "b", Voter: 2}, {ID: "c", Voter: 3}}}
 		m.pg, m.lead.phase = Postgres{Running: true, Primary: true, Senders: x.senders}, leadOpen
-		m.now, m.contact = time.Hour, time.Hour
+		m.known, m.now, m.contact = true, time.Hour, time.Hour
 		m.heartbeat("b", Heartbeat{Member: b})
 		m.heartbeat("c", Heartbeat{Member: c})
 		var passed time.Duration
@@ -38,6 +38,36 @@ func TestSelfFenceOfAnAgentThatHearsNobody(t *testing.T) {
 				passed += beat
 			}
 			m.advanceClock(Tick{Now: time.Hour + passed})
+		}
+		if passed.Round(s) != x.stops {
+			t.Errorf("%s: Postgres is stopped after %v, want %v", x.name, passed, x.stops)
+		}
+	}
+}
+
+func TestSelfFenceOfAnAgentThatHasYetToReadTheState(t *testing.T) {
+	const s, beat, starved = time.Second, time.Second / 10, 2 * time.Second / 5
+	b := []Sender{{Member: Member{Node: "b", Incarnation: 1}, Named: true}}
+	for _, x := range []struct {
+		name  string
+		tick  time.Duration
+		peers int
+		pg    Postgres
+		stops time.Duration // to the nearest second
+	}{
+		{"cut off", beat, 2, Postgres{Senders: b}, 2 * s},
+		{"cut off, and Postgres is silent", beat, 2, Postgres{SendersUnknown: true}, 2 * s},
+		{"starved, and replaced", starved, 2, Postgres{Senders: []Sender{{}}}, 2 * s},
+		{"starved, with a minority", starved, 3, Postgres{Senders: b}, 2 * s},
+		{"starved, with a majority", starved, 2, Postgres{Senders: b}, 30 * s},
+		{"starved, and Postgres is silent", starved, 2, Postgres{SendersUnknown: true}, 30 * s},
+	} {
+		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c", "d"}[:x.peers], Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
+		m.pg, m.contact = x.pg, 1
+		var passed time.Duration
+		for !m.lost() && passed < time.Hour {
+			passed += x.tick
+			m.advanceClock(Tick{Now: passed})
 		}
 		if passed.Round(s) != x.stops {
 			t.Errorf("%s: Postgres is stopped after %v, want %v", x.name, passed, x.stops)

@@ -107,6 +107,7 @@ func (mo *Monitor) pollRunning(ctx context.Context, w *pollSession, s *postmaste
 	if len(v.History) == 0 && !v.Primary { // started by an earlier agent process
 		v, _ = mo.pollRefusing(ctx, s, v)
 	}
+	v.SendersUnknown = v.Primary
 	return v
 }
 
