@@ -14,7 +14,7 @@ import (
 
 const (
 	firstAnswerLimit = time.Minute      // from the start to the first answer of --health-url
-	silenceLimit     = 10 * time.Second // between later answers
+	silenceLimit     = 10 * time.Second // by which later failures may outlast the answers between them
 	firstAnswerPoll  = 100 * time.Millisecond
 	answerPoll       = time.Second
 
@@ -31,6 +31,8 @@ type appHealth struct {
 	checked  bool      // it has a health URL
 	answered time.Time // zero until the first answer
 	cause    error     // of the last failed check
+
+	deficit time.Duration // by which the failures before the last answer outlast the answers
 }
 
 // appState is appHealth at one moment.
@@ -62,8 +64,23 @@ func (a *appHealth) state(now time.Time) appState {
 	}
 	if a.cause != nil && quiet >= limit {
 		s.silence = fmt.Errorf("the application has not answered --health-url for %s: %w", quiet.Round(time.Second), a.cause)
+	} else if a.cause != nil && quiet+a.deficit >= limit {
+		s.silence = fmt.Errorf("the application fails most checks of --health-url: %w", a.cause)
 	}
 	return s
+}
+
+// record takes the result of a check. One answer does not make up for many failures.
+func (a *appHealth) record(now time.Time, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err == nil {
+		if a.cause != nil && !a.answered.IsZero() {
+			a.deficit += now.Sub(a.answered) - answerPoll
+		}
+		a.answered, a.deficit = now, min(max(a.deficit-answerPoll, 0), 2*silenceLimit)
+	}
+	a.cause = err
 }
 
 // ended records the end of the run. failure is nil if that was planned.
@@ -99,11 +116,7 @@ func (p *primary) watchApplication(ctx context.Context, settled signal) {
 	settle := sync.OnceFunc(settled.send)
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
 		err := askHealth(ctx, p.HealthURL)
-		p.service.update(func() {
-			if p.service.cause = err; err == nil {
-				p.service.answered = time.Now()
-			}
-		})
+		p.service.record(time.Now(), err)
 		pause = firstAnswerPoll
 		if s := p.service.state(time.Now()); s.serving || s.silence != nil {
 			settle()
