@@ -67,6 +67,13 @@ func canSwitchOver(s api.Status) bool {
 	return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Promotable })
 }
 
+// awaitsStandbyAgent reports whether the primary serves, and the agent of a synchronous standby may only be restarting.
+func awaitsStandbyAgent(s api.Status) bool {
+	return s.Open && slices.ContainsFunc(s.Members, func(m api.Member) bool {
+		return slices.Contains(s.S, m.Node) && (!m.Answers || m.State == api.StateNoData) // a new agent has yet to find its data
+	})
+}
+
 // command sends a command for the primary of s. It retries refusals, which change nothing.
 func command(ctx context.Context, agent admin.Client, s api.Status, kind cluster.CommandKind) error {
 	var final error

@@ -91,7 +91,7 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	if err != nil || s.Primary != s.Asked {
 		return err
 	}
-	if !canSwitchOver(s) {
+	if !canSwitchOver(s) && !awaitsStandbyAgent(s) {
 		return errors.New("no standby can be promoted")
 	}
 	if text, _ := agent.UnloggedWarning(ctx, s); text != "" {
