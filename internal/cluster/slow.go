@@ -191,10 +191,14 @@ func (m *machine) raftMerelySlow() bool {
 			connected++
 		}
 	}
-	if !m.known { // k is unknown, so a majority of the members stands in for it
-		return m.starvedSinceStart() && (2*connected >= len(m.peers) || m.pg.SendersUnknown)
+	followed := len(m.cluster.S) == 0 || connected >= m.cluster.K
+	if !m.known { // a majority of the members stands in for k
+		followed = 2*connected >= len(m.peers)
 	}
-	notReplaced := len(m.cluster.S) == 0 || connected >= m.cluster.K || m.pg.SendersUnknown && m.busy(m.cfg.Self)
+	notReplaced := followed || m.pg.SendersUnknown && m.busy(m.cfg.Self)
+	if adopts := m.pg.Running && m.pg.Primary && m.lead.phase < leadOpen; adopts && notReplaced && m.starvedSinceStart() {
+		return true
+	}
 	return m.lead.phase != leadOff && (notReplaced || m.lead.phase < leadOpen) && m.loadExplainsNoQuorum()
 }
 

@@ -45,7 +45,8 @@ func TestSelfFenceOfAnAgentThatHearsNobody(t *testing.T) {
 	}
 }
 
-func TestSelfFenceOfAnAgentThatHasYetToReadTheState(t *testing.T) {
+// A new agent may get its first answer from Postgres long before that from Raft, or long after it.
+func TestSelfFenceOfAnAgentThatAdoptsAPrimary(t *testing.T) {
 	const s, beat, starved = time.Second, time.Second / 10, 2 * time.Second / 5
 	b := []Sender{{Member: Member{Node: "b", Incarnation: 1}, Named: true}}
 	for _, x := range []struct {
@@ -62,15 +63,21 @@ func TestSelfFenceOfAnAgentThatHasYetToReadTheState(t *testing.T) {
 		{"starved, with a majority", starved, 2, Postgres{Senders: b}, 30 * s},
 		{"starved, and Postgres is silent", starved, 2, Postgres{SendersUnknown: true}, 30 * s},
 	} {
-		m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c", "d"}[:x.peers], Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
-		m.pg, m.contact = x.pg, 1
-		var passed time.Duration
-		for !m.lost() && passed < time.Hour {
-			passed += x.tick
-			m.advanceClock(Tick{Now: passed})
-		}
-		if passed.Round(s) != x.stops {
-			t.Errorf("%s: Postgres is stopped after %v, want %v", x.name, passed, x.stops)
+		for _, known := range []bool{false, true} {
+			m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c", "d"}[:x.peers], Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
+			if m.known = known; known {
+				m.cluster = ClusterState{S: []Member{b[0].Member, {Node: "c"}}, K: x.peers - 1}
+			}
+			m.pg, m.contact = x.pg, 1
+			m.pg.Running, m.pg.Primary = true, true
+			var passed time.Duration
+			for !m.lost() && passed < time.Hour {
+				passed += x.tick
+				m.advanceClock(Tick{Now: passed})
+			}
+			if passed.Round(s) != x.stops {
+				t.Errorf("%s, state read %v: Postgres is stopped after %v, want %v", x.name, known, passed, x.stops)
+			}
 		}
 	}
 }
