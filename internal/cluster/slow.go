@@ -86,6 +86,17 @@ func (m *machine) starvedSinceStart() bool {
 	return m.busy(m.cfg.Self) && m.now+m.skipped < m.cfg.Timing.flushLimit()
 }
 
+// raftMayBeStarting reports whether this agent is new and reaches most hosts, whose agents may have restarted with it.
+func (m *machine) raftMayBeStarting() bool {
+	reached := 0
+	for _, p := range m.peers {
+		if m.fresh(p.id) || m.now-p.pingedAt <= m.cfg.Timing.Suspect {
+			reached++
+		}
+	}
+	return 2*reached >= len(m.peers) && m.now+m.skipped < m.cfg.Timing.SlowLimit()
+}
+
 // awaitsFirstHeartbeat reports whether a peer that was never heard may only be starved.
 // After a cold start no standby streams, and nobody is waited for.
 func (m *machine) awaitsFirstHeartbeat(silent peer) bool {
@@ -182,7 +193,7 @@ func (m *machine) loadExplainsNoQuorum() bool {
 }
 
 // raftMerelySlow reports whether this primary cannot read the cluster state only because hosts are
-// busy. An election would have left fewer than k standbys connected, so its clients read nothing stale.
+// busy or agents new. An election would have left fewer than k standbys connected, so its clients read nothing stale.
 // Before it opens it has no clients, and it opens only once k standbys hold its first commit.
 func (m *machine) raftMerelySlow() bool {
 	connected := 0
@@ -196,7 +207,7 @@ func (m *machine) raftMerelySlow() bool {
 		followed = 2*connected >= len(m.peers)
 	}
 	notReplaced := followed || m.pg.SendersUnknown && m.busy(m.cfg.Self)
-	if adopts := m.pg.Running && m.pg.Primary && m.lead.phase < leadOpen; adopts && notReplaced && m.starvedSinceStart() {
+	if adopts := m.pg.Running && m.pg.Primary && m.lead.phase < leadOpen; adopts && notReplaced && (m.starvedSinceStart() || m.raftMayBeStarting()) {
 		return true
 	}
 	return m.lead.phase != leadOff && (notReplaced || m.lead.phase < leadOpen) && m.loadExplainsNoQuorum()

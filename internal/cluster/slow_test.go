@@ -53,15 +53,18 @@ func TestSelfFenceOfAnAgentThatAdoptsAPrimary(t *testing.T) {
 		name  string
 		tick  time.Duration
 		peers int
+		pings NodeID // who answers them
 		pg    Postgres
 		stops time.Duration // to the nearest second
 	}{
-		{"cut off", beat, 2, Postgres{Senders: b}, 2 * s},
-		{"cut off, and Postgres is silent", beat, 2, Postgres{SendersUnknown: true}, 2 * s},
-		{"starved, and replaced", starved, 2, Postgres{Senders: []Sender{{}}}, 2 * s},
-		{"starved, with a minority", starved, 3, Postgres{Senders: b}, 2 * s},
-		{"starved, with a majority", starved, 2, Postgres{Senders: b}, 30 * s},
-		{"starved, and Postgres is silent", starved, 2, Postgres{SendersUnknown: true}, 30 * s},
+		{"cut off", beat, 2, "", Postgres{Senders: b}, 2 * s},
+		{"all agents restart", beat, 2, "b", Postgres{Senders: b}, 9 * s},
+		{"replaced", beat, 2, "b", Postgres{}, 2 * s},
+		{"cut off, and Postgres is silent", beat, 2, "", Postgres{SendersUnknown: true}, 2 * s},
+		{"starved, and replaced", starved, 2, "", Postgres{Senders: []Sender{{}}}, 2 * s},
+		{"starved, with a minority", starved, 3, "", Postgres{Senders: b}, 2 * s},
+		{"starved, with a majority", starved, 2, "", Postgres{Senders: b}, 30 * s},
+		{"starved, and Postgres is silent", starved, 2, "", Postgres{SendersUnknown: true}, 30 * s},
 	} {
 		for _, known := range []bool{false, true} {
 			m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c", "d"}[:x.peers], Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
@@ -74,6 +77,7 @@ func TestSelfFenceOfAnAgentThatAdoptsAPrimary(t *testing.T) {
 			for !m.lost() && passed < time.Hour {
 				passed += x.tick
 				m.advanceClock(Tick{Now: passed})
+				m.pinged(Pinged{To: x.pings})
 			}
 			if passed.Round(s) != x.stops {
 				t.Errorf("%s, state read %v: Postgres is stopped after %v, want %v", x.name, known, passed, x.stops)
