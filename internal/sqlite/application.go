@@ -33,6 +33,7 @@ type appHealth struct {
 	cause    error     // of the last failed check
 
 	deficit time.Duration // by which the failures before the last answer outlast the answers
+	flaky   error         // the last failure, from when brief ones have added up until the deficit is gone
 }
 
 // appState is appHealth at one moment.
@@ -64,8 +65,8 @@ func (a *appHealth) state(now time.Time) appState {
 	}
 	if a.cause != nil && quiet >= limit {
 		s.silence = fmt.Errorf("the application has not answered --health-url for %s: %w", quiet.Round(time.Second), a.cause)
-	} else if a.cause != nil && quiet+a.deficit >= limit {
-		s.silence = fmt.Errorf("the application fails most checks of --health-url: %w", a.cause)
+	} else if a.flaky != nil {
+		s.silence = fmt.Errorf("the application fails most checks of --health-url: %w", a.flaky)
 	}
 	return s
 }
@@ -74,11 +75,17 @@ func (a *appHealth) state(now time.Time) appState {
 func (a *appHealth) record(now time.Time, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if err == nil {
+	switch quiet := now.Sub(a.answered); {
+	case err == nil:
 		if a.cause != nil && !a.answered.IsZero() {
-			a.deficit += now.Sub(a.answered) - answerPoll
+			a.deficit += quiet - answerPoll
 		}
 		a.answered, a.deficit = now, min(max(a.deficit-answerPoll, 0), 2*silenceLimit)
+		if a.deficit == 0 {
+			a.flaky = nil
+		}
+	case a.deficit > 0 && a.deficit+quiet >= silenceLimit:
+		a.flaky = err
 	}
 	a.cause = err
 }

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// A pattern has a character for each second: "." is an answer, "x" a failure, and "X" a failure with the alarm.
+// A pattern has a character for each second: "o" is an answer, and "x" a failure. A capital has the alarm.
 func TestFailedHealthChecksAddUp(t *testing.T) {
 	for name, want := range map[string]string{
-		"an outage":           ".xxxxxxxxxXXX.",
-		"mostly down":         ".xxxxxxxx..xxxXXXXX..XXXXXXXX..",
-		"mostly up":           strings.Repeat("......xxxx", 20),
-		"a slow start":        strings.Repeat("x", 50) + ".xxx.",
-		"long after a repair": ".xxxxxxxxx" + strings.Repeat("X", 600) + strings.Repeat(".", 21) + "xxxxxxxxx.",
+		"an outage":           "oxxxxxxxxxXXXo",
+		"mostly down":         "oxxxxxxxxooxxxXXXXXOOXXXXXXXX" + strings.Repeat("O", 19) + "o",
+		"mostly up":           strings.Repeat("ooooooxxxx", 20),
+		"a slow start":        strings.Repeat("x", 50) + "oxxxo",
+		"long after a repair": "oxxxxxxxxx" + strings.Repeat("X", 600) + strings.Repeat("o", 21) + "xxxxxxxxxo",
 	} {
 		now := time.Now()
 		a, got := &appHealth{running: true, checked: true, started: now}, []byte(strings.ToLower(want))
@@ -22,7 +22,7 @@ func TestFailedHealthChecksAddUp(t *testing.T) {
 			now = now.Add(answerPoll)
 			a.record(now, map[byte]error{'x': errors.New("it returns 503")}[check])
 			if a.state(now).silence != nil {
-				got[i] = 'X'
+				got[i] -= 'a' - 'A'
 			}
 		}
 		if string(got) != want {
