@@ -5,14 +5,36 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
+
+func startAfter(n *clustertest.Node, seconds string) {
+	n.Start("/bin/sh", "-c", `sleep "$0"; exec "$@"`, seconds)
+}
+
+// A playbook restarts all agents at once. The others take longer than the self-fence time.
+func TestNodeStopAfterARestartOfAllAgents(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{})
+	primary, standbys := c.Node(c.AwaitHealthy().Primary), c.Standbys()
+	for _, n := range standbys {
+		n.StopAgent()
+		startAfter(n, "3")
+	}
+	primary.StopAgent()
+	primary.Start()
+	c.Eventually("the agent", func() error { _, err := primary.Status(); return err })
+	if text := primary.Run("node", "stop").String(); !strings.Contains(text, "Switched over") {
+		t.Fatal(text)
+	}
+}
 
 // A playbook may reach the primary while the standby's agent is still restarting.
 func TestNodeStopWaitsForARestartingAgent(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
 	primary, standby := c.Node(c.AwaitHealthy().Primary), c.Standbys()[0]
 	standby.StopAgent()
-	standby.Start("/bin/sh", "-c", `sleep 1; exec "$@"`, "sh")
+	startAfter(standby, "1")
 	if text := primary.Run("node", "stop").String(); !strings.Contains(text, "Switched over to "+standby.Name) {
 		t.Fatal(text)
 	}

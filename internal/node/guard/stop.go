@@ -64,8 +64,11 @@ func StopPostgres(ctx context.Context, o process.Options, within time.Duration) 
 		return err
 	}
 	err = i.StopCleanly(ctx, within)
-	err = errors.Join(err, i.Close())
-	return errors.Join(err, runOfflineHook(ctx, o, ""))
+	err = errors.Join(err, i.Close(), runOfflineHook(ctx, o, ""))
+	if running, _ := probeAgent(ctx, o); running && err == nil {
+		return errors.New("an agent has started meanwhile, and will restart Postgres: stop the service first, then run this command again")
+	}
+	return err
 }
 
 // StopRemoved stops the Postgres of a removed node and returns the agent's last error.

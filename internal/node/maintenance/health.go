@@ -67,11 +67,16 @@ func canSwitchOver(s api.Status) bool {
 	return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Promotable })
 }
 
-// awaitsStandbyAgent reports whether the primary serves, and the agent of a synchronous standby may only be restarting.
-func awaitsStandbyAgent(s api.Status) bool {
-	return s.Open && slices.ContainsFunc(s.Members, func(m api.Member) bool {
-		return slices.Contains(s.S, m.Node) && (!m.Answers || m.State == api.StateNoData) // a new agent has yet to find its data
-	})
+// awaitsAgents reports whether this node may be able to switch over once restarted agents are back.
+func awaitsAgents(s api.Status) bool {
+	if state := member(s, s.Asked).State; state == api.StateStopped || state == api.StateVoting {
+		return false
+	}
+	restarting := func(name string) bool {
+		m := member(s, name)
+		return !m.Answers || m.State == api.StateNoData // a new agent has yet to find its data
+	}
+	return !s.Known || s.Primary == s.Asked && !canSwitchOver(s) && slices.ContainsFunc(s.S, restarting)
 }
 
 // command sends a command for the primary of s. It retries refusals, which change nothing.

@@ -68,7 +68,7 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 	ctx, cancel := context.WithTimeout(ctx, archiveWithin)
 	defer cancel()
 	if err := node.ArchiveAfterStop(ctx, o.Config, last); err != nil {
-		fmt.Fprintf(progress, "Warning: %v. They are uploaded after the next start.\n", err)
+		fmt.Fprintf(progress, "Warning: %v. The next primary uploads those that were acknowledged.\n", err)
 	}
 	return nil
 }
@@ -88,10 +88,13 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	ctx, cancel := context.WithTimeout(ctx, handOverWithin)
 	defer cancel()
 	s, err := agent.Status(ctx)
+	for began := time.Now(); err == nil && awaitsAgents(s) && time.Since(began) < settleWithin && wait.Sleep(ctx, pollInterval); {
+		s, err = agent.Status(ctx)
+	}
 	if err != nil || s.Primary != s.Asked {
 		return err
 	}
-	if !canSwitchOver(s) && !awaitsStandbyAgent(s) {
+	if !canSwitchOver(s) {
 		return errors.New("no standby can be promoted")
 	}
 	if text, _ := agent.UnloggedWarning(ctx, s); text != "" {
@@ -101,6 +104,8 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	after, err := agent.Switchover(ctx, s, admin.SwitchoverOptions{Retry: settleWithin, Timeout: 3 * settleWithin})
 	if err == nil {
 		fmt.Fprintf(progress, "Switched over to %s.\n", after.Primary)
+	} else if after.Known && !after.Majority() {
+		return errors.New("too few other members are running")
 	}
 	return err
 }
