@@ -131,7 +131,7 @@ func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status) error {
 	if err != nil {
 		return err
 	}
-	return backup.ShipStopped(ctx, withArchiveName(c), owner, cluster.Epoch(s.Epoch), s.Archive)
+	return backup.ShipStopped(ctx, withArchiveName(c), owner, cluster.Epoch(s.Epoch), s.Archive, len(s.S) > 0)
 }
 
 // flushArchive adds a last commit before the cluster stops, so that any earlier time is a valid

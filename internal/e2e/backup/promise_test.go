@@ -17,6 +17,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -173,6 +174,34 @@ func TestStopOfTheOnlyNode(t *testing.T) {
 	c.awaitNoAlarm()
 	c.must(os.Rename(dir, dir+".away"))
 	c.wantText(a.MustRun("node", "stop"), "Warning: commits after", "are not archived")
+}
+
+// The commits that wait for the dead standby are never acknowledged, and it is promoted without them.
+func TestStopArchivesOnlyWhatTheStandbyHas(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	dir := filepath.Join(c.Dir, "archive")
+	c.add("archive", "url: file://"+dir, "interval: 1min")
+	c.Bootstrap()
+	load := c.StartLoad()
+	c.awaitBackupAfter("")
+	load.AwaitWrites()
+	primary, standby := c.Primary(), c.Standbys()[0]
+	acks := load.Acks()
+	end, err := wal.ParseLSN(primary.Exec("postgres", "SELECT pg_current_wal_lsn()::text"))
+	c.must(err)
+	c.Await("those commits to wait for their upload", func(s api.Status) bool { return s.Archive.StoredLSN+wal.LSN(s.Archive.LagBytes) >= end })
+	standby.Kill()
+	c.wantText(primary.MustRun("node", "stop"), "Warning: commits after")
+	c.must(c.restoreElsewhere([]string{"--from", filepath.Join(dir, clustertest.Name)}, hasWrites(acks)))
+
+	standby.Start()
+	s := c.Await("the standby's first upload", func(s api.Status) bool {
+		return s.Primary == standby.Name && (s.Archive.Diverged != nil || !s.Archive.LastUpload.IsZero())
+	})
+	if s.Archive.Diverged != nil {
+		t.Fatal(s.Archive.Diverged)
+	}
 }
 
 func TestBackupFromAnAgentThatJustStarted(t *testing.T) {

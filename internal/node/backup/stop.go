@@ -132,13 +132,18 @@ func Drain(ctx context.Context, within time.Duration, send func(Request) (Respon
 }
 
 // ShipStopped uploads the rest of a stopped primary's WAL when no agent runs. last is the
-// archive's status before the agent ended.
-func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status) error {
+// archive's status before the agent ended. A synchronous standby may be promoted without the end
+// of that WAL, so the upload then stops at what the quorum was last seen to hold.
+func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status, synchronous bool) error {
 	a, openErr := archive.Open(ctx, ArchiveOptions(c.Archive), c.Cluster)
 	report, err := wal.Inspect(c.Postgres.Data, wal.Options{Sync: true})
-	if err = cmp.Or(openErr, err); err == nil {
+	end := xlog.LSN(report.End)
+	if synchronous {
+		end = min(end, cmp.Or(last.StoredLSN, last.ArchivedLSN)+xlog.LSN(last.LagBytes))
+	}
+	if err = cmp.Or(openErr, err); err == nil && (!synchronous || last.LagBytes > 0) {
 		a.MayStart = func(context.Context) error { return fmt.Errorf("%s is empty: mount it", a.URL()) }
-		shipper := ship.New(ship.Config{Archive: a, Source: stoppedSource(report.End), WALDir: filepath.Join(c.Postgres.Data, "pg_wal"),
+		shipper := ship.New(ship.Config{Archive: a, Source: stoppedSource(end), WALDir: filepath.Join(c.Postgres.Data, "pg_wal"),
 			Identity: archive.Identity{SystemID: report.System, SegmentSize: report.SegSize, Owner: owner},
 			Timeline: xlog.History(report.History).Timeline(), Epoch: uint64(epoch),
 			Standing: func(context.Context) archive.Standing {
@@ -147,9 +152,12 @@ func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluste
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		go func() { _ = shipper.Run(ctx) }() // Flush reports its errors
-		if err = shipper.Flush(ctx, xlog.LSN(report.End)); err != nil {
+		if err = shipper.Flush(ctx, end); err != nil {
 			err = cmp.Or(shipper.Status().Err, err)
 		}
+	}
+	if err == nil && synchronous {
+		err = errors.New("the standbys may not have confirmed all of them")
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", last.Unarchived(), err)
