@@ -56,7 +56,7 @@ func (p *poller) tick(ctx context.Context) {
 		if st.SourceErr = err; err != nil {
 			return
 		}
-		st.Durable, p.answered = durable, time.Now()
+		st.Durable, p.answered = max(st.Durable, durable), time.Now()
 		if source, ok := p.cfg.Source.(QuorumSource); ok {
 			p.waiting = source.WaitingSince()
 		}

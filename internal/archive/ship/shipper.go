@@ -70,7 +70,7 @@ type Config struct {
 
 // Status is a shipper's state. Positions are 0 until they are known.
 type Status struct {
-	Durable xlog.LSN // the source's latest answer
+	Durable xlog.LSN // the source's highest answer
 	Stored  xlog.LSN // the archive has the WAL up to here, apart from Gaps
 	// Archived is the end of the stored complete segments. Every member that may
 	// become primary must keep its WAL from here on.
