@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -15,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
@@ -121,17 +123,25 @@ func (a *archiveLink) serveBackupAdmin(w http.ResponseWriter, r *http.Request) {
 	server.Reply(w, out, err)
 }
 
-// ArchiveAfterStop uploads the rest of the WAL of a primary whose agent and Postgres have
-// stopped. s is the last status.
-func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status) error {
+// ArchiveAfterStop uploads the rest of a primary's WAL once its agent and Postgres have
+// stopped. s is the last status, and self this member in it.
+func ArchiveAfterStop(ctx context.Context, c *config.Node, s api.Status, self api.Member) error {
 	if c.Archive.URL == "" {
+		return nil
+	}
+	has := func(name string) bool { return fileops.Exists(filepath.Join(c.Postgres.Data, name)) }
+	if wasPrimary := has("PG_VERSION") && !has("standby.signal"); wasPrimary && self.Answers && !s.Known && !s.WasStopped {
+		return errors.New(s.Archive.Unarchived() + ": the agent had not read the cluster state")
+	}
+	if s.Primary != c.Node {
 		return nil
 	}
 	owner, err := lineage.ArchiveOwner(c)
 	if err != nil {
 		return err
 	}
-	return backup.ShipStopped(ctx, withArchiveName(c), owner, cluster.Epoch(s.Epoch), s.Archive, len(s.S) > 0)
+	mayFailOver := len(s.S) > 0 && !self.Fenced
+	return backup.ShipStopped(ctx, withArchiveName(c), owner, cluster.Epoch(s.Epoch), s.Archive, mayFailOver)
 }
 
 // flushArchive adds a last commit before the cluster stops, so that any earlier time is a valid

@@ -204,6 +204,35 @@ func TestStopArchivesOnlyWhatTheStandbyHas(t *testing.T) {
 	}
 }
 
+func TestStopWarnsOnlyIfTheArchiveMayLackCommits(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPatientCluster(t, clustertest.Options{})
+	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"))
+	c.Bootstrap()
+	c.awaitBackupAfter("")
+	primary, standbys := c.Primary(), c.Standbys()
+	for _, n := range append(standbys, primary) {
+		n.MustRun("node", "stop")
+	}
+	for _, n := range []*clustertest.Node{standbys[0], primary} {
+		n.Start()
+		c.Eventually("the agent", func() error { _, err := n.Status(); return err })
+		if out := n.MustRun("node", "stop"); strings.Contains(out, "Warning") != (n == primary) {
+			t.Errorf("%s, without the cluster state: %s", n.Name, out)
+		}
+	}
+	for _, n := range c.Nodes {
+		n.Start()
+	}
+	primary, standbys = c.Node(c.AwaitHealthy().Primary), c.Standbys()
+	primary.MustRun("cluster", "stop")
+	for _, n := range append(standbys, primary) {
+		if out := n.MustRun("node", "stop"); strings.Contains(out, "Warning") {
+			t.Errorf("%s, after a stop of the cluster: %s", n.Name, out)
+		}
+	}
+}
+
 func TestBackupFromAnAgentThatJustStarted(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})

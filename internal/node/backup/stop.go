@@ -134,14 +134,14 @@ func Drain(ctx context.Context, within time.Duration, send func(Request) (Respon
 // ShipStopped uploads the rest of a stopped primary's WAL when no agent runs. last is the
 // archive's status before the agent ended. A synchronous standby may be promoted without the end
 // of that WAL, so the upload then stops at what the quorum was last seen to hold.
-func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status, synchronous bool) error {
+func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status, mayFailOver bool) error {
 	a, openErr := archive.Open(ctx, ArchiveOptions(c.Archive), c.Cluster)
 	report, err := wal.Inspect(c.Postgres.Data, wal.Options{Sync: true})
 	end := xlog.LSN(report.End)
-	if synchronous {
+	if mayFailOver {
 		end = min(end, cmp.Or(last.StoredLSN, last.ArchivedLSN)+xlog.LSN(last.LagBytes))
 	}
-	if err = cmp.Or(openErr, err); err == nil && (!synchronous || last.LagBytes > 0) {
+	if err = cmp.Or(openErr, err); err == nil && (!mayFailOver || last.LagBytes > 0) {
 		a.MayStart = func(context.Context) error { return fmt.Errorf("%s is empty: mount it", a.URL()) }
 		shipper := ship.New(ship.Config{Archive: a, Source: stoppedSource(end), WALDir: filepath.Join(c.Postgres.Data, "pg_wal"),
 			Identity: archive.Identity{SystemID: report.System, SegmentSize: report.SegSize, Owner: owner},
@@ -156,7 +156,7 @@ func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluste
 			err = cmp.Or(shipper.Status().Err, err)
 		}
 	}
-	if err == nil && synchronous {
+	if err == nil && mayFailOver {
 		err = errors.New("the standbys may not have confirmed all of them")
 	}
 	if err != nil {

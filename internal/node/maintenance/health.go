@@ -69,7 +69,7 @@ func canSwitchOver(s api.Status) bool {
 
 // awaitsAgents reports whether this node may be able to switch over once restarted agents are back.
 func awaitsAgents(s api.Status) bool {
-	if state := member(s, s.Asked).State; state == api.StateStopped || state == api.StateVoting {
+	if self := member(s, s.Asked); s.WasStopped || self.Fenced || self.State == api.StateStopped || self.Role == api.RoleWitness {
 		return false
 	}
 	restarting := func(name string) bool {

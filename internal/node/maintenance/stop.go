@@ -62,12 +62,12 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 	if self, _ := o.Config.Self(); self.Witness {
 		return nil
 	}
-	if err := guard.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil || last.Primary != o.Config.Node {
+	if err := guard.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveWithin)
 	defer cancel()
-	if err := node.ArchiveAfterStop(ctx, o.Config, last); err != nil {
+	if err := node.ArchiveAfterStop(ctx, o.Config, last, member(last, o.Config.Node)); err != nil {
 		fmt.Fprintf(progress, "Warning: %v. The next primary uploads those that were acknowledged.\n", err)
 	}
 	return nil
