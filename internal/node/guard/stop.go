@@ -64,7 +64,8 @@ func StopPostgres(ctx context.Context, o process.Options, within time.Duration) 
 		return err
 	}
 	err = i.StopCleanly(ctx, within)
-	err = errors.Join(err, i.Close(), runOfflineHook(ctx, o, ""))
+	err = errors.Join(err, i.Close())
+	err = errors.Join(err, runOfflineHook(ctx, o, ""))
 	if running, _ := probeAgent(ctx, o); running && err == nil {
 		return errors.New("an agent has started meanwhile, and will restart Postgres: stop the service first, then run this command again")
 	}
