@@ -73,8 +73,12 @@ func (l *Load) write(ctx context.Context, n *Node, id int) int {
 		return id
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	for ; ; id++ {
-		if err := conn.Exec(ctx, "INSERT INTO public.ledger VALUES ("+strconv.Itoa(id)+")").Close(); err != nil || warned {
+	// A stop gives the last commit time to finish, because cancelling it raises wait-cancelled.
+	commits, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(5*time.Second, cancel) })()
+	for ; ctx.Err() == nil; id++ {
+		if err := conn.Exec(commits, "INSERT INTO public.ledger VALUES ("+strconv.Itoa(id)+")").Close(); err != nil || warned {
 			return id + 1
 		}
 		l.mu.Lock()
@@ -82,6 +86,7 @@ func (l *Load) write(ctx context.Context, n *Node, id int) int {
 		l.mu.Unlock()
 		time.Sleep(writePause())
 	}
+	return id
 }
 
 // writePause bounds the load's CPU time, since the default suite runs several clusters at once.
