@@ -101,9 +101,6 @@ func (u *Auditor) doubtReported() {
 }
 
 func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough bool) error {
-	if err := u.checkHistories(ctx, thorough); err != nil {
-		return err
-	}
 	b, err := u.newestBackup(ctx)
 	if err == nil {
 		err = u.checkBackup(ctx, b)
@@ -136,6 +133,9 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 		if err := x.recordLost(ctx, own); err != nil {
 			return err
 		}
+	}
+	if err := u.checkHistories(ctx, thorough); err != nil {
+		return err
 	}
 	if err := u.checkRuns(ctx, w, from, archived, stored); err != nil {
 		return err
