@@ -387,21 +387,23 @@ func TestOtherHistoryIsPutBack(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Run("on the same timeline", func(t *testing.T) {
 		c := newImaged(t, clustertest.Options{Nodes: []string{"a"}})
-		c.putBackOtherHistory()
+		c.putBackOtherHistory(0)
 		c.Await("archive-diverged", func(s api.Status) bool { return hasAlarm(s, "archive-diverged") })
 		c.kill(c.Nodes...)
 		c.boot(c.Nodes...)
 		c.awaitRefusal()
 	})
-	t.Run("on an earlier timeline", func(t *testing.T) {
-		c := newImaged(t, clustertest.Options{})
-		c.putBackOtherHistory()
-		c.Await("an alarm about the lost commits", func(s api.Status) bool { return hasAlarm(s, "commits-lost") || hasAlarm(s, "archive-diverged") })
-		c.wantRestore("ab", "--timeline", "1")
-	})
+	for name, segments := range map[string]int{"on an earlier timeline": 0, "that ends before the fork": 2} {
+		t.Run(name, func(t *testing.T) {
+			c := newImaged(t, clustertest.Options{})
+			c.putBackOtherHistory(segments)
+			c.Await("an alarm about the lost commits", func(s api.Status) bool { return hasAlarm(s, "commits-lost") || hasAlarm(s, "archive-diverged") })
+			c.wantRestore("ab", "--timeline", "1")
+		})
+	}
 }
 
-func (c imaged) putBackOtherHistory() {
+func (c imaged) putBackOtherHistory(segmentsBeforeFork int) {
 	t := c.t
 	save := func(name string) {
 		c.must(exec.CommandContext(t.Context(), "cp", "-a", c.archive, c.archive+name).Run())
@@ -421,6 +423,9 @@ func (c imaged) putBackOtherHistory() {
 			return nil
 		})
 	}
+	if segmentsBeforeFork > 0 {
+		c.Primary().MustRun("pause") // a failover at the cold start would fork at once
+	}
 	save(".image")
 	image := c.Snapshot()
 	c.mark("b")
@@ -430,6 +435,10 @@ func (c imaged) putBackOtherHistory() {
 	save(".lost")
 	putBack(".image")
 	c.boot(c.Nodes...)
+	if segmentsBeforeFork > 0 {
+		c.fillSegments(segmentsBeforeFork)
+		c.Primary().MustRun("resume")
+	}
 	if len(c.Nodes) > 1 {
 		c.switchOver() // a cold start may keep the primary and its timeline
 	}

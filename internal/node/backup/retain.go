@@ -85,6 +85,9 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		} else if theirs.URL == own.URL && theirs.Diverged != nil {
 			x.Diverged = theirs.Diverged
 		}
+		if n := len(theirs.Starts); n > 0 && !slices.Contains(x.Starts, theirs.Starts[n-1]) {
+			x.Starts = theirs.Starts // a switchover may follow the first upload at once
+		}
 		if x.CommandLSN = command; theirs.CopyURL != own.CopyURL {
 			x.LastCopy = copied
 		}
