@@ -94,6 +94,35 @@ func TestInterruptedRecoveryCanBeRepeated(t *testing.T) {
 	expectRows(t, survivor, "100")
 }
 
+// The survivor leads Raft, and logs an election that cannot commit while the command surveys the members.
+func TestRecoveryDuringTheSurvivorsElection(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	insert(c)
+	switchOver := func() {
+		c.Primary().MustRun("switchover", c.Standbys()[0].Name)
+		c.AwaitHealthy()
+	}
+	leadsRaft := func(n *clustertest.Node) bool {
+		log, err := os.ReadFile(n.LogFile())
+		must(t, err)
+		return strings.Contains(string(log), "propose: switchover")
+	}
+	if switchOver(); leadsRaft(c.Primary()) {
+		switchOver()
+	}
+	standbys := c.Standbys()
+	survivor, other := standbys[0], standbys[1]
+	if leadsRaft(other) {
+		survivor, other = other, survivor
+	}
+	c.Primary().Kill()
+	time.Sleep(2 * time.Second) // half the failure timeout, so the other standby still seems alive when that ends
+	other.Kill()
+	survivor.MustRun("cluster", "recover", "--yes")
+	expectRows(t, survivor, "100")
+}
+
 func TestNoRecoveryBesideALivePrimary(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

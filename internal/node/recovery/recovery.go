@@ -99,7 +99,7 @@ func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Surve
 	observe.WaitFor(ctx, 2*time.Second, func() bool { return rec.obs.Latest().Postgres.Exists }) // the agent may have just started
 	for deadline := time.Now().Add(store.UpdateTimeout); ; {
 		m := rec.proc.Roster.Current()
-		s = rec.survey(ctx, m, rec.lastKnownState(), nil)
+		s = rec.survey(ctx, m, nil)
 		err := change.CheckRecovery(s)
 		if err == nil {
 			return rec.checkArchive(ctx, s)
@@ -267,7 +267,7 @@ func (rec *Recoverer) do(ctx context.Context, step change.Step) error {
 	case change.InspectWAL:
 		return rec.inspectWAL(ctx)
 	case change.CheckConsent:
-		return cmp.Or(p.consent.Check(rec.survey(ctx, rec.saved.Roster, rec.saved.State, &p.postgres)), ctx.Err())
+		return cmp.Or(p.consent.Check(rec.survey(ctx, rec.saved.Roster, &p.postgres)), ctx.Err())
 	case change.MoveLog:
 		return flushed(os.Rename(rec.proc.VoterDir(), rec.formerVoterDir()))
 	case change.RevokeMembers:

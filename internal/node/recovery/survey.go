@@ -26,9 +26,9 @@ const surveyTimeout = 2 * time.Second
 
 // survey collects the facts for a recovery. stopped is this node's Postgres once the recovery
 // has stopped it, and nil before.
-func (rec *Recoverer) survey(ctx context.Context, members cluster.Membership, last cluster.ClusterState, stopped *cluster.Postgres) change.Survey {
+func (rec *Recoverer) survey(ctx context.Context, members cluster.Membership, stopped *cluster.Postgres) change.Survey {
 	hosts := slices.DeleteFunc(slices.Clone(members.Hosts), func(h cluster.Host) bool { return h.Name == rec.proc.Self })
-	s := change.Survey{Self: rec.proc.Self, Last: last, Peers: make([]change.Peer, len(hosts))}
+	s := change.Survey{Self: rec.proc.Self, Peers: make([]change.Peer, len(hosts))}
 	var all sync.WaitGroup
 	for i, h := range hosts {
 		all.Go(func() { s.Peers[i] = rec.surveyPeer(ctx, h, members) })
@@ -40,10 +40,12 @@ func (rec *Recoverer) survey(ctx context.Context, members cluster.Membership, la
 		s.Quorum, s.Voter = err == nil, rec.store.VoterID()
 	}
 	all.Wait()
-	s.Postgres = rec.obs.Latest().Postgres
 	if stopped != nil {
-		s.Postgres = *stopped
+		s.Last, s.Postgres = rec.saved.State, *stopped
+		return s
 	}
+	// The local log is read last: a leader that has just lost its majority may still append to it.
+	s.Last, s.Postgres = rec.lastKnownState(), rec.obs.Latest().Postgres
 	return s
 }
 
