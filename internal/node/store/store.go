@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -88,6 +89,9 @@ func (s *Store) watch(n *quorum.Node) {
 		select {
 		case l := <-n.Leadership():
 			s.proc.Tell(cluster.Leadership{Leads: l})
+			if l {
+				s.reportVoters(n)
+			}
 		case <-n.Changed():
 			last = s.reportApplied(n, last)
 		case <-tick.C:
@@ -232,10 +236,15 @@ func (s *Store) Logged() cluster.ClusterState {
 	return s.onDisk
 }
 
-// Votes reports whether the local voter runs and is part of Raft, which then sends it the log.
+// Votes reports whether the local voter runs and is part of Raft. Having the log does not prove
+// that: a new voter also receives what the leader sends to the former voter at its address.
 func (s *Store) Votes() bool {
 	n := s.Voter()
-	return n != nil && n.Status().Last > 0
+	if n == nil {
+		return false
+	}
+	voters, err := n.Voters(s.running)
+	return err == nil && slices.ContainsFunc(voters, func(v quorum.Voter) bool { return v.ID == s.VoterID() })
 }
 
 // VoterID returns the ID of the running voter, or 0.

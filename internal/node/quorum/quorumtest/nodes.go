@@ -125,6 +125,15 @@ func (c *Nodes) Move(i int) {
 	c.nodes[i].first, c.nodes[i].voter.Address = l, l.Addr().String()
 }
 
+// Replace stops a node, and starts one that has never run where the others look for it.
+func (c *Nodes) Replace(old, blank int) {
+	c.Stop(old)
+	c.mu.Lock()
+	c.nodes[old].voter.Address = c.nodes[blank].voter.Address
+	c.mu.Unlock()
+	c.Start(blank)
+}
+
 func (c *Nodes) address(voter uint64) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
