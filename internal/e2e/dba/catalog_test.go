@@ -134,7 +134,17 @@ func TestLockout(t *testing.T) {
 	s := startScenario(t, clustertest.Options{})
 	p := s.Primary()
 	began := time.Now()
-	p.Exec("app", "SET synchronous_commit = local", "ALTER ROLE holdfast NOLOGIN; ALTER ROLE holdfast_rescue NOLOGIN", terminateAgent)
+	// The agent repairs its roles if it looks at them before its sessions end.
+	p.Exec("app", "SET synchronous_commit = local", `DO $$BEGIN
+		WHILE EXISTS (SELECT FROM pg_roles WHERE rolname IN ('holdfast', 'holdfast_rescue') AND rolcanlogin) LOOP
+			LOCK pg_authid IN SHARE ROW EXCLUSIVE MODE;
+			ALTER ROLE holdfast NOLOGIN;
+			ALTER ROLE holdfast_rescue NOLOGIN;
+			COMMIT;
+			WHILE (`+terminateAgent+`) > 0 LOOP
+				PERFORM pg_sleep(0.02), pg_stat_clear_snapshot();
+			END LOOP;
+		END LOOP; END$$`)
 	s.awaitAlarm(p, "agent-sql", "not permitted to log in")
 	s.Await("unknown writes", func(st api.Status) bool { return st.AgentLockedOut() && st.Writes().Answer == api.Unknown })
 	s.load.AwaitWrites()
