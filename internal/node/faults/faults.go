@@ -191,7 +191,8 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 		o.Faults = slices.Delete(o.Faults, i, i+1)
 	}
 	for _, p := range s.Failovers {
-		if (p.Opened != nil || s.Open && p.Epoch == s.Epoch) && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
+		over := p.Opened != nil || s.Open // only the new primary knows Opened, and it may be gone
+		if over && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
 			o.Faults = append(o.Faults, primaryChange(s, p))
 		}
 	}
