@@ -39,3 +39,15 @@ func TestNodeStopWaitsForARestartingAgent(t *testing.T) {
 		t.Fatal(text)
 	}
 }
+
+func TestNodeStopSaysWhatIsLeft(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	primary, standby := c.Node(c.AwaitHealthy().Primary), c.Standbys()[0]
+	if text := standby.MustRun("node", "stop"); !strings.Contains(text, "new commits are only on "+primary.Name) {
+		t.Errorf("the last standby: %s", text)
+	}
+	primary.MustRun("cluster", "stop")
+	if text := primary.MustRun("node", "stop"); strings.Contains(text, "switchover") || strings.Contains(text, "Warning") {
+		t.Errorf("in a stopped cluster: %s", text)
+	}
+}

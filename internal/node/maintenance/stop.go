@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -78,11 +79,40 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 func StepDown(ctx context.Context, agent admin.Client, progress io.Writer) {
 	agent.Warnings = progress
 	if err := handOver(ctx, agent, progress); err != nil && ctx.Err() == nil {
-		fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
+		if !errors.Is(err, errStopped) {
+			fmt.Fprintf(progress, "Stopping without a switchover: %v.\n", err)
+		}
 		_, _ = agent.Backup(ctx, backup.Request{Op: backup.OpFlush}) // it takes at most 2 s
 	}
-	drain(ctx, agent)
+	if text := costOfStop(drain(ctx, agent)); text != "" {
+		fmt.Fprintf(progress, "Warning: %s.\n", text)
+	}
 }
+
+// costOfStop says what a running cluster loses without the asked member, or returns "".
+func costOfStop(s api.Status) string {
+	s.Members = slices.Clone(s.Members)
+	synchronous := 0
+	for i, m := range s.Members {
+		if m.Node == s.Asked {
+			s.Members[i].Answers = false
+		} else if m.InS && m.Answers && m.Node != s.Primary {
+			synchronous++
+		}
+	}
+	switch self := member(s, s.Asked); {
+	case !s.Open || s.Primary == s.Asked:
+	case !s.Majority():
+		return "the members that are left have no majority, so writes may stop until another one runs"
+	case self.InS && synchronous < s.K:
+		return "too few synchronous standbys are left, so commits may wait until another one has caught up"
+	case self.Role == api.RoleStandby && s.Degraded != nil:
+		return "new commits are only on " + s.Primary + " until a standby has caught up"
+	}
+	return ""
+}
+
+var errStopped = errors.New("the cluster is stopped")
 
 func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWithin)
@@ -93,6 +123,9 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	}
 	if err != nil || s.Primary != s.Asked {
 		return err
+	}
+	if s.Stopped() {
+		return errStopped
 	}
 	if !canSwitchOver(s) {
 		return errors.New("no standby can be promoted")
@@ -111,20 +144,24 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 }
 
 // drain takes this node out of the synchronous standbys, so that commits do not wait for it.
-// If that fails, the primary's timeouts do it later.
-func drain(ctx context.Context, agent admin.Client) {
+// If that fails, the primary's timeouts do it later. It returns the last status that it got.
+func drain(ctx context.Context, agent admin.Client) (last api.Status) {
 	ctx, cancel := context.WithTimeout(ctx, drainWithin)
 	defer cancel()
 	if _, err := agent.Command(ctx, cluster.Command{Kind: cluster.Drain}); err != nil {
-		return
+		return last
 	}
 	_ = wait.Retry(ctx, drainWithin, pollInterval, func() error {
 		s, err := agent.Status(ctx)
-		if err == nil && s.Open && member(s, s.Asked).InS {
-			err = errors.New("still synchronous")
+		if err != nil {
+			return err
 		}
-		return err
+		if last = s; s.Open && member(s, s.Asked).InS {
+			return errors.New("still synchronous")
+		}
+		return nil
 	})
+	return last
 }
 
 // openAgent returns a pidfd of the process that listens on socket.
