@@ -34,7 +34,9 @@ func archiveAlarms(s api.Status) (alarms []string) {
 
 func (c fixture) awaitNoAlarm() api.Status {
 	c.t.Helper()
-	return c.Await("an archive without alarms", func(s api.Status) bool { return s.Archive.LagSeconds != nil && len(archiveAlarms(s)) == 0 })
+	return c.Await("an archive without alarms", func(s api.Status) bool {
+		return s.Archive.LagSeconds != nil && s.Archive.Unrestorable == "" && len(archiveAlarms(s)) == 0
+	})
 }
 
 // awaitAlarmText waits for an alarm about the archive that contains text, also in a stopped cluster.

@@ -155,6 +155,24 @@ func TestStoppedClusterKnowsItsArchive(t *testing.T) {
 	c.awaitAlarmText("every commit was archived")
 }
 
+func TestRestartOfAllAgentsDoesNotCallTheArchiveUnrestorable(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newShare(t, clustertest.Options{})
+	c.awaitNoAlarm()
+	for _, n := range append(c.Standbys(), c.Primary()) {
+		n.StopAgent()
+	}
+	for _, n := range c.Nodes {
+		n.Start()
+	}
+	c.Await("the backups", func(s api.Status) bool {
+		if alarms := strings.Join(archiveAlarms(s), "\n"); strings.Contains(alarms, "archive-unrestorable") {
+			t.Fatal(alarms)
+		}
+		return s.Restore().Answer == api.Yes
+	})
+}
+
 func TestStopOfTheOnlyNode(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a"}})

@@ -161,7 +161,8 @@ func (s *Status) Failover() Verdict {
 // Restore says whether the latest commits could be restored from the archive.
 func (s *Status) Restore() Verdict {
 	a := s.Archive
-	switch why := cmp.Or(a.Unrestorable, alarm.Blocking(s.primaryAlarms(), notify.Restore), a.Error, a.Failure); {
+	fault := cmp.Or(alarm.Blocking(s.primaryAlarms(), notify.Restore), a.Error, a.Failure)
+	switch why := cmp.Or(a.Unrestorable, fault); {
 	case !s.Known:
 		return Verdict{Unknown, "the cluster state is unknown"}
 	case a.URL == "" && a.Command:
@@ -170,7 +171,7 @@ func (s *Status) Restore() Verdict {
 		return Verdict{No, "there is no archive, so there are no backups"}
 	case why != "" && !s.Open && a.LagSeconds == nil && a.Backups > 0 && a.Unrestorable+a.Failure == "" && a.Diverged == nil:
 		return Verdict{Unknown, "the archive was complete when a primary last checked it, but " + a.Unarchived()}
-	case a.Unrestorable == backup.NotListed && !s.Open && a.Diverged == nil:
+	case a.Unrestorable == backup.NotListed && (!s.Open || fault == "") && a.Diverged == nil:
 		return Verdict{Unknown, "no running primary has listed the backups"}
 	case why != "":
 		return Verdict{No, why}

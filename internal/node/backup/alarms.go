@@ -26,17 +26,22 @@ var (
 // silence is how long a standby may go without the primary's status before it speaks for it.
 const silence = 2 * tickInterval
 
-// NotListed is Shared.Unrestorable until a primary has read the archive.
+// NotListed is Shared.Unrestorable until a primary has read the archive. It is an alarm only if the
+// archive is new, or if that takes longer than a cold start explains.
 const NotListed = "the primary has yet to list the backups in the archive"
 
 type alarmTexts map[alarm.Kind]string
 
 func (s *Service) raiseAlarms() {
 	var texts alarmTexts
-	if c, t := s.current(); t != nil {
+	c, t := s.current()
+	if t != nil {
 		texts = t.alarms()
 	} else if c.URL != "" {
 		texts = s.alarmsWithoutTerm()
+	}
+	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes && time.Since(t.began) < FirstUploadWait) {
+		delete(texts, alarmUnrestorable)
 	}
 	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
 		s.Alarms.Set(kind, texts[kind])
@@ -64,6 +69,8 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	case st.Failure != "":
 		texts[alarmArchive] = idle + st.Unarchived()
 	case !st.InUse || time.Since(active) <= maxLag:
+	case len(r.Nodes) == 0:
+		texts[alarmArchive] = "this agent has had no Raft majority since it started, so it cannot confirm that the archive is complete"
 	case primary.Fenced && heard.IsZero() && primary.ID != s.Self:
 		texts[alarmArchive] = "the primary was stopped before this agent started, so only the agent of " + string(primary.ID) + " can confirm that the archive is complete: start it"
 	default: // the primary may have finished unheard

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -155,6 +156,7 @@ func (s *Service) reconcile(ctx context.Context) {
 	}
 	if stopped := state.stoppedPrimary(s.Self); s.term == nil && (state.Open || stopped) && s.settings.URL != "" {
 		s.term, s.heard = newTerm(ctx, s, s.settings, state.ClusterState), time.Time{}
+		s.term.resumes = slices.Contains(s.inUse, s.settings.URL)
 		if s.term.stopped = stopped; !s.shared.Drained {
 			s.term.backlog = s.shared.CompleteUntil
 		}

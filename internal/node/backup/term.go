@@ -35,6 +35,7 @@ type term struct {
 	epoch    cluster.Epoch
 	timeline cluster.Timeline
 	stopped  bool // Postgres is down on purpose; the term uploads the rest of its WAL
+	resumes  bool // the cluster had written to the archive before this term
 	began    time.Time
 	backlog  time.Time // earlier terms may have left commits from then on; zero if none is known
 	ctx      context.Context

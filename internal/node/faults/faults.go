@@ -189,6 +189,8 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	if i := slices.IndexFunc(o.Faults, func(f notify.Fault) bool { return f.Kind == "archive-unrestorable" }); i >= 0 && archiveIsUnread(s, answers) {
 		o.Silent = append(o.Silent, o.Faults[i].Source)
 		o.Faults = slices.Delete(o.Faults, i, i+1)
+	} else if i < 0 && s.Archive.Unrestorable == backup.NotListed {
+		o.Silent = append(o.Silent, byPrimary)
 	}
 	for _, p := range s.Failovers {
 		over := p.Opened != nil || s.Open // only the new primary knows Opened, and it may be gone

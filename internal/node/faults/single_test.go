@@ -104,6 +104,18 @@ func TestUnreadArchiveIsToldOnlyAfterTheStart(t *testing.T) {
 	}
 }
 
+func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
+	s := oneNode()
+	s.Epoch, s.Archive.URL, s.Archive.Unrestorable = 2, "file:///archive", backup.NotListed
+	o := Observe(s, []*api.Local{{Uptime: time.Hour}}, Past{}, time.Now())
+	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, byPrimary) {
+		t.Errorf("a restore is %+v, and the notifier sees %+v", s.Restore(), o)
+	}
+	if s.Archive.Error = "access denied"; s.Restore().Answer != api.No {
+		t.Errorf("a failing archive: %+v", s.Restore())
+	}
+}
+
 func TestFailoverNamesTheKilledProcess(t *testing.T) {
 	now := time.Now()
 	for age, want := range map[time.Duration]bool{time.Second: true, time.Hour: false} {
