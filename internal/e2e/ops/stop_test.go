@@ -51,3 +51,19 @@ func TestNodeStopSaysWhatIsLeft(t *testing.T) {
 		t.Errorf("in a stopped cluster: %s", text)
 	}
 }
+
+// A playbook reaches the primary as soon as the standby's host has booted.
+func TestNodeStopWaitsForAStandbyThatCatchesUp(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	primary, standby := c.Node(c.AwaitHealthy().Primary), c.Standbys()[0]
+	standby.MustRun("node", "stop")
+	standby.Start()
+	c.Eventually("the agent", func() error { _, err := standby.Status(); return err })
+	if text := primary.MustRun("node", "stop"); !strings.Contains(text, "Switched over") {
+		t.Fatal(text)
+	}
+	if text := standby.MustRun("node", "stop"); !strings.Contains(text, "Warning: writes stop") {
+		t.Errorf("the last member with data: %s", text)
+	}
+}

@@ -67,7 +67,7 @@ func canSwitchOver(s api.Status) bool {
 	return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Promotable })
 }
 
-// awaitsAgents reports whether this node may be able to switch over once restarted agents are back.
+// awaitsAgents reports whether this node may be able to switch over once restarted members are back.
 func awaitsAgents(s api.Status) bool {
 	if self := member(s, s.Asked); s.WasStopped || self.Fenced || self.State == api.StateStopped || self.Role == api.RoleWitness {
 		return false
@@ -76,7 +76,9 @@ func awaitsAgents(s api.Status) bool {
 		m := member(s, name)
 		return !m.Answers || m.State == api.StateNoData // a new agent has yet to find its data
 	}
-	return !s.Known || s.Primary == s.Asked && !canSwitchOver(s) && slices.ContainsFunc(s.S, restarting)
+	catchesUp := func(m api.Member) bool { return m.Role == api.RoleStandby && m.Answers && !m.InS && !m.Fenced }
+	expected := slices.ContainsFunc(s.S, restarting) || slices.ContainsFunc(s.Members, catchesUp)
+	return !s.Known || s.Primary == s.Asked && !canSwitchOver(s) && expected
 }
 
 // command sends a command for the primary of s. It retries refusals, which change nothing.

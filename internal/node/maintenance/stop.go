@@ -101,7 +101,11 @@ func costOfStop(s api.Status) string {
 		}
 	}
 	switch self := member(s, s.Asked); {
-	case !s.Open || s.Primary == s.Asked:
+	case !s.Open:
+	case s.Primary == s.Asked:
+		if s.HasStandbys() && !canSwitchOver(s) {
+			return "writes stop until this node runs again, or a standby with every commit can take over"
+		}
 	case !s.Majority():
 		return "the members that are left have no majority, so writes may stop until another one runs"
 	case self.InS && synchronous < s.K:

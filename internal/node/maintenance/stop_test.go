@@ -19,6 +19,7 @@ func TestCostOfStop(t *testing.T) {
 		"a required standby":  {func(s *api.Status) { s.Members[b].InS, s.Members[c].InS = true, false }, "commits may wait"},
 		"the last standby":    {func(s *api.Status) { s.Degraded = &api.Degraded{} }, "only on a"},
 		"a reader":            {func(s *api.Status) { s.Degraded, s.Members[b].Role = &api.Degraded{}, api.RoleReader }, ""},
+		"the only copy":       {func(s *api.Status) { s.Asked = "a" }, "writes stop"},
 		"the only node":       {func(s *api.Status) { s.Asked, s.Members = "a", s.Members[:1] }, ""},
 	} {
 		s := api.Status{Open: true, K: 1, Primary: "a", Asked: "b", Members: []api.Member{
