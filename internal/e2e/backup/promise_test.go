@@ -17,6 +17,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -159,18 +160,34 @@ func TestRestartOfAllAgentsDoesNotCallTheArchiveUnrestorable(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	c.awaitNoAlarm()
-	for _, n := range append(c.Standbys(), c.Primary()) {
-		n.StopAgent()
-	}
-	for _, n := range c.Nodes {
-		n.Start()
-	}
-	c.Await("the backups", func(s api.Status) bool {
-		if alarms := strings.Join(archiveAlarms(s), "\n"); strings.Contains(alarms, "archive-unrestorable") {
-			t.Fatal(alarms)
+	restart := func() {
+		for _, n := range append(c.Standbys(), c.Primary()) {
+			n.StopAgent()
 		}
-		return s.Restore().Answer == api.Yes
+		for _, n := range c.Nodes {
+			n.Start()
+		}
+	}
+	await := func(what string, done func(api.Status) bool) {
+		c.Await(what, func(s api.Status) bool {
+			if alarms := strings.Join(archiveAlarms(s), "\n"); strings.Contains(alarms, "archive-unrestorable") {
+				t.Fatal(alarms)
+			}
+			return done(s)
+		})
+	}
+	restorable := func(s api.Status) bool { return s.Restore().Answer == api.Yes }
+	restart()
+	await("the backups", restorable)
+
+	c.must(os.Rename(c.dir, c.dir+".away"))
+	restart()
+	await("a long outage of the archive", func(s api.Status) bool {
+		lag := s.Archive.LagSeconds
+		return lag != nil && *lag > backup.FirstUploadWait.Seconds()+2 && s.PrimaryAlarm("archive-failing") != ""
 	})
+	c.must(os.Rename(c.dir+".away", c.dir))
+	await("the backups after the outage", restorable)
 }
 
 func TestStopOfTheOnlyNode(t *testing.T) {

@@ -52,7 +52,7 @@ type Observation struct {
 	Faults []Fault
 	// Explains reports whether one fault can be the cause of another. It is optional.
 	Explains func(cause, symptom Fault) bool
-	// Silent lists the sources that cannot be asked now. Their faults do not end.
+	// Silent lists the sources that cannot be asked now, or the keys of single faults. Those faults do not end.
 	Silent []string
 	// Only, unless it is empty, is the only source that can be asked. A host may not know all others.
 	Only string
@@ -205,7 +205,8 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		e.sightings++
 	}
 	for key, e := range t.episodes {
-		if !e.Event && (slices.Contains(o.Silent, e.Source) || o.Only != "" && e.Source != o.Only || slices.Contains(elsewhere, key)) {
+		unknown := slices.Contains(o.Silent, e.Source) || slices.Contains(o.Silent, key) || o.Only != "" && e.Source != o.Only
+		if !e.Event && (unknown || slices.Contains(elsewhere, key)) {
 			e.lasted, e.doubted = now, now
 		}
 		if e.lasted.Before(now) {

@@ -112,6 +112,8 @@ func TestToldOnceRepeatedAndEnded(t *testing.T) {
 	w.want(t, time.Minute, "disk firing again")
 	w.faults, w.silent = nil, []string{"b"}
 	w.want(t, 5*time.Hour, "")
+	w.silent = []string{"disk"}
+	w.want(t, time.Hour, "")
 	w.silent, w.only = nil, "a"
 	w.want(t, time.Hour, "")
 	w.only = ""

@@ -173,6 +173,8 @@ func (s *Status) Restore() Verdict {
 		return Verdict{Unknown, "the archive was complete when a primary last checked it, but " + a.Unarchived()}
 	case a.Unrestorable == backup.NotListed && (!s.Open || fault == "") && a.Diverged == nil:
 		return Verdict{Unknown, "no running primary has listed the backups"}
+	case a.Unrestorable == backup.NotListed && fault != "":
+		return Verdict{No, fault}
 	case why != "":
 		return Verdict{No, why}
 	case a.Drained && a.Backups > 0:

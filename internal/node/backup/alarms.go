@@ -26,8 +26,8 @@ var (
 // silence is how long a standby may go without the primary's status before it speaks for it.
 const silence = 2 * tickInterval
 
-// NotListed is Shared.Unrestorable until a primary has read the archive. It is an alarm only if the
-// archive is new, or if that takes longer than a cold start explains.
+// NotListed is Shared.Unrestorable until a primary has read the archive. An archive that was in use
+// is not known to be damaged then, and counts as failing if a cold start does not explain the wait.
 const NotListed = "the primary has yet to list the backups in the archive"
 
 type alarmTexts map[alarm.Kind]string
@@ -40,8 +40,11 @@ func (s *Service) raiseAlarms() {
 	} else if c.URL != "" {
 		texts = s.alarmsWithoutTerm()
 	}
-	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes && time.Since(t.began) < FirstUploadWait) {
+	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes) {
 		delete(texts, alarmUnrestorable)
+		if t != nil && time.Since(t.began) > FirstUploadWait {
+			texts[alarmArchive] = cmp.Or(texts[alarmArchive], NotListed)
+		}
 	}
 	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
 		s.Alarms.Set(kind, texts[kind])

@@ -19,7 +19,10 @@ import (
 // ArchiveFailing is the kind of fault that says that the archive may lack commits.
 const ArchiveFailing = "archive-failing"
 
-const notifyFailing = "notify-failing"
+const (
+	notifyFailing = "notify-failing"
+	unrestorable  = "archive-unrestorable"
+)
 
 // clock is how messages give a time.
 const clock = time.TimeOnly + " MST"
@@ -186,12 +189,11 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	if isNew {
 		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, past, f) })
 	}
-	if i := slices.IndexFunc(o.Faults, func(f notify.Fault) bool { return f.Kind == "archive-unrestorable" }); i >= 0 && archiveIsUnread(s, answers) {
-		o.Silent = append(o.Silent, o.Faults[i].Source)
-		o.Faults = slices.Delete(o.Faults, i, i+1)
-	} else if i < 0 && s.Archive.Unrestorable == backup.NotListed {
-		o.Silent = append(o.Silent, byPrimary)
+	unread := archiveIsUnread(s, answers)
+	if unread || s.Archive.Unrestorable == backup.NotListed {
+		o.Silent = append(o.Silent, unrestorable)
 	}
+	o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return unread && f.Kind == unrestorable })
 	for _, p := range s.Failovers {
 		over := p.Opened != nil || s.Open // only the new primary knows Opened, and it may be gone
 		if over && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
@@ -241,7 +243,7 @@ func isBootstrap(s api.Status, answers []*api.Local, past Past, f notify.Fault) 
 		return noStandbyYet
 	case alarm.StandbyDown:
 		return noStandbyYet || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && cloning(m) })
-	case "archive-unrestorable":
+	case unrestorable:
 		return s.Archive.LastBackup.IsZero()
 	}
 	return false

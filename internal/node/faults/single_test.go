@@ -108,10 +108,10 @@ func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
 	s := oneNode()
 	s.Epoch, s.Archive.URL, s.Archive.Unrestorable = 2, "file:///archive", backup.NotListed
 	o := Observe(s, []*api.Local{{Uptime: time.Hour}}, Past{}, time.Now())
-	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, byPrimary) {
+	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, newFault(unrestorable, "a", "a", "").Key) {
 		t.Errorf("a restore is %+v, and the notifier sees %+v", s.Restore(), o)
 	}
-	if s.Archive.Error = "access denied"; s.Restore().Answer != api.No {
+	if s.Archive.Error = "access denied"; s.Restore() != (api.Verdict{Answer: api.No, Why: "access denied"}) {
 		t.Errorf("a failing archive: %+v", s.Restore())
 	}
 }
