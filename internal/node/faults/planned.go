@@ -30,16 +30,22 @@ func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 		return own || all || p.Kind == api.PlanSwitchover
 	case f.Kind == ArchiveFailing && s.Archive.Failure != "": // a primary has tried, so its absence is not the cause
 		return all
-	case f.Kind == "archive-unrestorable":
+	case f.Kind == unrestorable:
 		return p.Kind == api.PlanUpgrade && s.Archive.LastBackup.IsZero()
 	case f.Kind == "failover-not-ready" && p.Kind == api.PlanPause:
 		return true
 	case slices.Contains(withoutStandby, f.Kind):
 		return p.Kind != api.PlanPause && (p.Kind != api.PlanUpgrade || all)
 	case slices.Contains(withoutPrimary, f.Kind):
-		return all || p.Node == s.Primary || p.Kind == api.PlanSwitchover || s.WasStopped
+		return all || p.Node == s.Primary && !leftWithoutSuccessor(s, p) || p.Kind == api.PlanSwitchover || s.WasStopped
 	}
 	return false
+}
+
+// leftWithoutSuccessor reports whether a stop of the primary should have ended in a switchover, and has not.
+func leftWithoutSuccessor(s api.Status, p api.Plan) bool {
+	gone := slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == p.Node && !m.Answers && !m.Fenced })
+	return p.Kind == api.PlanStop && gone && s.HasStandbys()
 }
 
 // markPlanned lowers the faults that a plan accounts for, unless another fault explains them too.
@@ -76,7 +82,7 @@ func markPlanned(s api.Status, all []notify.Fault) {
 // excused returns the verdicts that only planned work blocks.
 func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
 	for _, p := range s.Planned {
-		for _, kind := range []string{alarm.NoWrites, "failover-not-ready", "archive-unrestorable"} {
+		for _, kind := range []string{alarm.NoWrites, "failover-not-ready", unrestorable} {
 			if r, _ := alarm.Lookup(kind); !p.Overdue() && expects(s, p, notify.Fault{Kind: kind}) {
 				v |= r.Blocks
 			}
