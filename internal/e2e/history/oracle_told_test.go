@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"testing"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
@@ -62,18 +64,55 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 		return
 	}
 	messages := slices.DeleteFunc(a.inbox.since(began), func(m message) bool { return a.hasOtherCause(m, began) })
-	if i := slices.IndexFunc(messages, func(m message) bool { return isLaterFailover(m, messages[0]) }); i >= 0 {
-		messages = slices.Delete(messages, i, i+1)
-	}
-	if len(messages) != 2 || !messages[1].ends() {
+	if !isFaultAndEnd(messages) {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
 }
 
-// isLaterFailover reports whether m tells only of a failover that ended after the first message was sent.
-func isLaterFailover(m, first message) bool {
-	e := m.Events[0]
-	return len(m.Events) == 1 && e.Kind == "primary-changed" && e.Since.After(first.at)
+// isFaultAndEnd leaves out one failover that ended after the first message was sent. That has a
+// message of its own, or leads the one that is due at the same time.
+func isFaultAndEnd(messages []message) bool {
+	rest := slices.Clone(messages)
+	for i, m := range messages {
+		if e := m.Events[0]; e.Kind == "primary-changed" && e.Since.After(messages[0].at) {
+			rest[i].Events = m.Events[1:]
+			break
+		}
+	}
+	rest = slices.DeleteFunc(rest, func(m message) bool { return len(m.Events) == 0 })
+	return len(rest) == 2 && rest[1].ends()
+}
+
+func TestFaultAndEnd(t *testing.T) {
+	now := time.Now()
+	events := map[string]notify.PayloadEvent{
+		"fault":    {State: notify.Firing},
+		"end":      {State: notify.Resolved},
+		"failover": {State: notify.Happened, Kind: "primary-changed", Since: now.Add(time.Minute)},
+		"earlier":  {State: notify.Happened, Kind: "primary-changed", Since: now.Add(-time.Minute)},
+	}
+	for told, want := range map[string]bool{
+		"fault end":                   true,
+		"fault failover end":          true,
+		"fault failover+end":          true,
+		"fault failover":              false,
+		"fault earlier+end":           false,
+		"fault failover+end end":      false,
+		"fault failover+fault end":    false,
+		"fault failover failover+end": false,
+	} {
+		var messages []message
+		for names := range strings.FieldsSeq(told) {
+			m := message{at: now}
+			for name := range strings.SplitSeq(names, "+") {
+				m.Events = append(m.Events, events[name])
+			}
+			messages = append(messages, m)
+		}
+		if got := isFaultAndEnd(messages); got != want {
+			t.Errorf("%s: got %t", told, got)
+		}
+	}
 }
 
 // hasOtherCause reports whether a message is about something else that the history has done.
