@@ -26,6 +26,9 @@ type Options struct {
 	// Received is what the server says that it has received and flushed; 0: unknown.
 	// What cannot be read below it is broken, not unfinished.
 	Received cluster.LSN
+	// ReceivedOn is the timeline of Received, or 0 for that of the last record. Received says nothing
+	// about a later timeline: it lies past the fork if the primary died inside a record.
+	ReceivedOn cluster.Timeline
 	// Live: a receiver writes at this moment. Nothing beyond Received counts, since
 	// it may not be flushed yet.
 	Live bool
@@ -157,6 +160,9 @@ var errNotReceived = errors.New("no complete record has been received yet")
 // of its last timeline, or if it is that of the checkpoint.
 func inspectPath(r *reader, redo cluster.LSN, o Options) (Report, error) {
 	own := r.path[len(r.path)-1]
+	if o.ReceivedOn != 0 && o.ReceivedOn < own.Timeline {
+		o.Received = 0
+	}
 	start := redo
 	if o.From > redo {
 		start = r.before(o.From, redo)

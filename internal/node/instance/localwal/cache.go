@@ -40,6 +40,7 @@ type Cache struct {
 	files      wal.Listing
 	verified   walRange // last range that pg_waldump read
 	live       Status   // the status that report belongs to while streaming, or zero
+	detached   Status   // where the last walreceiver ended; see noteReceived
 
 	pollMu  sync.Mutex    // never held during I/O
 	busy    chan struct{} // closed when the background scan ends; nil if none runs
@@ -56,14 +57,16 @@ func NewCache(en *pgenv.Env, seen *observed.State, pm *postmaster.Postmaster) *C
 type Status struct {
 	Running    bool
 	Recovering bool
-	Replayed   cluster.LSN // 0 if unknown
-	Received   cluster.LSN // flushed; 0: nothing since its start
-	live       bool        // a walreceiver exists
-	Streaming  bool        // the walreceiver is streaming
-	Written    bool        // the server refuses connections, and a walreceiver may be writing
+	Replayed   cluster.LSN      // 0 if unknown
+	Received   cluster.LSN      // flushed; 0: nothing since its start
+	receivedOn cluster.Timeline // Postgres reports it only while a walreceiver exists
+	live       bool             // a walreceiver exists
+	Streaming  bool             // the walreceiver is streaming
+	Written    bool             // the server refuses connections, and a walreceiver may be writing
 }
 
-const StandbySQL = `SELECT (coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0')::bigint, (coalesce(pg_last_wal_receive_lsn(), '0/0') - '0/0')::bigint,
+const StandbySQL = `SELECT (coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0')::bigint,
+	(coalesce(r.flushed_lsn, pg_last_wal_receive_lsn(), '0/0') - '0/0')::bigint, coalesce(r.received_tli, 0),
 	pg_is_in_recovery(), r.pid IS NOT NULL, coalesce(r.status = 'streaming', false), coalesce(r.sender_host, ''), coalesce(r.sender_port, 0),
 	coalesce(r.written_lsn - '0/0', 0)::bigint
 	FROM (SELECT) x LEFT JOIN pg_stat_wal_receiver r ON true`
@@ -79,7 +82,7 @@ type StandbyRow struct {
 // Scan reads the result of StandbySQL.
 func (x *StandbyRow) Scan(r pgx.Row) error {
 	var replayed, received int64
-	err := r.Scan(&replayed, &received, &x.Recovering, &x.live, &x.Streaming, &x.Host, &x.Port, &x.WrittenTo)
+	err := r.Scan(&replayed, &received, &x.receivedOn, &x.Recovering, &x.live, &x.Streaming, &x.Host, &x.Port, &x.WrittenTo)
 	x.Running, x.Replayed, x.Received = true, cluster.LSN(replayed), cluster.LSN(received)
 	return err
 }
@@ -139,8 +142,8 @@ func (wc *Cache) scanLocked(ctx context.Context, s Status, m scanMode) (wal.Repo
 		}
 		return wc.report, err
 	}
-	o := wal.Options{From: s.Replayed, Received: s.Received, Live: s.live, Sync: m >= ScanFlushed, Debris: note.debris,
-		Fresh: note.incarnation != inc || inc == 0, Listing: &wc.files}
+	o := wal.Options{From: s.Replayed, Received: s.Received, ReceivedOn: wc.receivedOn(s), Live: s.live, Sync: m >= ScanFlushed,
+		Debris: note.debris, Fresh: note.incarnation != inc || inc == 0, Listing: &wc.files}
 	if o.Fresh {
 		o.Debris = 0
 	}
@@ -149,6 +152,7 @@ func (wc *Cache) scanLocked(ctx context.Context, s Status, m scanMode) (wal.Repo
 	if err != nil {
 		return rep, err
 	}
+	wc.noteReceived(s, rep)
 	if !s.Running && o.Fresh && inc != 0 {
 		if err := wc.writeBootNote(bootNote{inc, rep.Debris}); err != nil {
 			return rep, err
@@ -164,6 +168,25 @@ func (wc *Cache) scanLocked(ctx context.Context, s Status, m scanMode) (wal.Repo
 		wc.live = s
 	}
 	return rep, nil
+}
+
+// receivedOn returns the timeline of s.Received, or 0 if it is not known yet. The caller holds mu.
+func (wc *Cache) receivedOn(s Status) cluster.Timeline {
+	if !s.live && s.Received == wc.detached.Received {
+		return wc.detached.receivedOn
+	}
+	return s.receivedOn
+}
+
+// noteReceived ties the last position of a walreceiver to the timeline on which the WAL ended then.
+// Postgres goes on reporting that position after a promotion or a fetch has added a timeline.
+func (wc *Cache) noteReceived(s Status, rep wal.Report) {
+	switch {
+	case s.receivedOn > wc.detached.receivedOn: // a walreceiver has moved on
+		wc.detached = Status{}
+	case !s.live && s.Received != 0 && s.Received != wc.detached.Received:
+		wc.detached = Status{Received: s.Received, receivedOn: rep.History[len(rep.History)-1].Timeline}
+	}
 }
 
 // ScanWithin is scan with a time limit. On timeout it returns the previous result and fresh is
