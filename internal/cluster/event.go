@@ -117,6 +117,9 @@ type Postgres struct {
 
 	// Received is how far a standby's walreceiver has written; see Sender.Received.
 	Received LSN `json:"Received,omitempty"`
+	// Flushed is a running primary's flush position. It may lie inside a record, and moves on
+	// while End stands still during a bulk load.
+	Flushed LSN `json:"Flushed,omitempty"`
 	// SendersUnknown means that Senders is empty because the server did not answer.
 	SendersUnknown bool `json:"SendersUnknown,omitempty"`
 	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.
@@ -143,10 +146,15 @@ type Sender struct {
 	Named     bool   `json:"Named"`
 	Streaming bool   `json:"Streaming"`
 	Flush     LSN    `json:"Flush"`
-	// Received may be unflushed or inside a record, so it only shows progress. Flush stops
-	// at record boundaries, and can stand still throughout a bulk load.
+	// Flushed is exact, and may lie inside a record. Flush stops at the last record boundary
+	// that a poll has seen, and can stand still throughout a bulk load.
+	Flushed LSN `json:"Flushed,omitempty"`
+	// Received may be unflushed, so it only shows progress.
 	Received LSN `json:"Received,omitempty"`
 }
+
+// flushedTo is the position to compare a running primary with its standbys. Only End survives a crash.
+func (p Postgres) flushedTo() LSN { return max(p.End, p.Flushed) }
 
 // Slot is a replication slot on the local instance.
 type Slot struct {

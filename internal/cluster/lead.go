@@ -173,7 +173,7 @@ func (m *machine) bringUp() {
 		m.cannotLead("the local timeline history differs from the cluster's")
 		return
 	}
-	if outrun(m.seen, m.cluster.Timeline, lastTimeline(m.pg.History), m.pg.End) && !m.is(AmnesiacLeads) {
+	if outrun(m.seen, m.cluster.Timeline, lastTimeline(m.pg.History), m.pg.flushedTo()) && !m.is(AmnesiacLeads) {
 		// A running one may only have been looked at before others were.
 		if m.pg.Running && m.lead.outrunAt == 0 {
 			m.lead.outrunAt = max(m.now, 1)

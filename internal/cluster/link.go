@@ -10,7 +10,8 @@ type link struct {
 	member Member
 	ok     bool
 	since  time.Duration // since when it is ok, or not
-	flush  LSN
+	flush  LSN           // exact
+	record LSN           // the last Sender.Flush
 	moved  time.Duration // when flush last moved or had nothing to do
 	near   time.Duration // when it last held all that we had at the look before
 	twice  bool
@@ -31,7 +32,7 @@ func (m *machine) linksSeen() {
 	if !m.pg.Primary || !m.pg.Running {
 		return
 	}
-	links := slices.Clone(m.sync.links)
+	links, end := slices.Clone(m.sync.links), m.pg.flushedTo()
 	for i := range links {
 		links[i].twice = false
 	}
@@ -55,15 +56,16 @@ func (m *machine) linksSeen() {
 				if s.Received != l.reported {
 					l.reported, l.reportedAt = s.Received, m.now
 				}
-				if s.Flush != l.flush || s.Flush >= m.pg.End {
+				flush := max(s.Flush, s.Flushed)
+				if flush != l.flush || flush >= end {
 					l.moved = m.now
 				}
-				if s.Flush >= min(m.sync.end, m.pg.End) {
+				if flush >= min(m.sync.end, end) {
 					l.near = m.now
 				} else {
 					l.behind = m.now
 				}
-				l.flush = s.Flush
+				l.flush, l.record = flush, s.Flush
 			}
 		}
 		m.noteHeartbeat(l, n > 0)
@@ -80,7 +82,7 @@ func (m *machine) linksSeen() {
 			m.emit(EndSenders{Member: l.member})
 		}
 	}
-	m.sync.links, m.sync.end = links, m.pg.End
+	m.sync.links, m.sync.end = links, end
 }
 
 // streamIsDead reports whether a walsender only keeps its slot from a standby that may return.
@@ -187,7 +189,7 @@ func (m *machine) noteHeartbeat(l *link, connected bool) {
 // flushingBulk reports whether a connected standby is probably in a long fsync, which shows no progress.
 func (m *machine) flushingBulk(l link) bool {
 	const bulk = 1 << 20
-	return l.flush != 0 && l.received > l.flush+bulk && m.advancing(l, m.cfg.Timing.Suspect+2*m.cfg.Timing.Remove)
+	return l.flush != 0 && l.received > l.record+bulk && m.advancing(l, m.cfg.Timing.Suspect+2*m.cfg.Timing.Remove)
 }
 
 // merelySlow reports whether commits wait only for long fsyncs, which deserves no alarm.
@@ -223,5 +225,5 @@ func (m *machine) worthWaitingFor() int {
 // caughtUp reports whether a standby may become synchronous. Under constant writes it is
 // never exactly at the end of WAL, so staying within one poll of it counts too.
 func (m *machine) caughtUp(l link) bool {
-	return l.flush >= m.pg.End || m.now-max(l.behind, l.since) >= 2*m.cfg.Timing.Steady
+	return l.flush >= m.pg.flushedTo() || m.now-max(l.behind, l.since) >= 2*m.cfg.Timing.Steady
 }

@@ -46,6 +46,36 @@ func TestLinkProgress(t *testing.T) {
 	}
 }
 
+// Without commits, no poll sees a record boundary: End and Sender.Flush stand still.
+func TestLinkDuringABulkLoad(t *testing.T) {
+	const end = 50
+	b := Member{"b", 1}
+	for _, c := range []struct {
+		name                   string
+		record                 LSN
+		loadEnds, standbyStops LSN
+		gone                   bool
+	}{
+		{"joins", 0, 5000, 5000, false},
+		{"has all of a transaction that is idle", end - 10, 500, 500, false},
+		{"stops", end, 5000, 500, true},
+	} {
+		m := primaryWith(b)
+		for at := LSN(100); at <= 5000; at += 100 {
+			m.now += 100 * time.Millisecond
+			m.heartbeat("b", Heartbeat{Member: b, Healthy: true})
+			has := min(at, c.standbyStops)
+			m.pg = Postgres{Running: true, Primary: true, End: end, Flushed: min(at, c.loadEnds),
+				Senders: []Sender{{Member: b, Named: true, Streaming: true, Flush: c.record, Flushed: has, Received: has}}}
+			m.linksSeen()
+		}
+		gone, caughtUp, confirms := m.gone(b), m.caughtUp(m.link(b)), m.flushed(m.cluster.S, 450) == 1
+		if gone != c.gone || caughtUp == c.gone || confirms == c.gone {
+			t.Errorf("%s: gone %v, caught up %v, confirms %v", c.name, gone, caughtUp, confirms)
+		}
+	}
+}
+
 // TestProgressInHeartbeats measures how long a standby stays in S while its walsender shows nothing new.
 func TestProgressInHeartbeats(t *testing.T) {
 	const never, mb = time.Minute, 1 << 20

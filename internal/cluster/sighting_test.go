@@ -40,6 +40,11 @@ func TestOutrunByALook(t *testing.T) {
 	if behind.bringUp(); behind.lead.broken == 0 {
 		t.Error("a primary that stays behind what was seen of its timeline goes on")
 	}
+	loading := *m
+	loading.pg.Flushed = 128
+	if loading.bringUp(); loading.lead.broken != 0 || loading.lead.phase == leadUp {
+		t.Error("a primary that has flushed all of it during a bulk load does not go on")
+	}
 	m.pg.End = 120
 	if m.bringUp(); m.lead.phase == leadUp || m.lead.outrunAt != 0 {
 		t.Errorf("a newer look does not let it go on: %s", m.lead.phase)

@@ -4,7 +4,7 @@ import "github.com/holdfast-db/holdfast/internal/cluster"
 
 // loadState is how a busy standby looks to its primary while it keeps receiving WAL.
 type loadState struct {
-	lastRecord int  // if set, every later flush ends inside a record and is not reported
+	lastRecord int  // if set, every later flush ends inside a record
 	catchingUp bool // its walsender is not in the state "streaming"
 }
 
@@ -24,5 +24,6 @@ func (l loadState) show(s *sender) cluster.Sender {
 	if l.lastRecord != 0 {
 		flush = min(flush, l.lastRecord)
 	}
-	return cluster.Sender{Member: s.name, Named: s.name.Incarnation != 0, Streaming: !l.catchingUp, Flush: cluster.LSN(flush), Received: cluster.LSN(s.flush)}
+	return cluster.Sender{Member: s.name, Named: s.name.Incarnation != 0, Streaming: !l.catchingUp,
+		Flush: cluster.LSN(flush), Flushed: cluster.LSN(s.flush), Received: cluster.LSN(s.flush)}
 }

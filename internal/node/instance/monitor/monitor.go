@@ -158,7 +158,7 @@ func stateChanged(a, b cluster.Postgres) bool {
 
 // positionsChanged reports whether a position differs.
 func positionsChanged(a, b cluster.Postgres) bool {
-	flush := func(x, y cluster.Sender) bool { return x.Flush == y.Flush }
+	flush := func(x, y cluster.Sender) bool { return x.Flushed == y.Flushed }
 	return a.End != b.End || a.Replayed != b.Replayed || !slices.EqualFunc(a.Senders, b.Senders, flush)
 }
 

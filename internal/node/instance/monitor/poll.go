@@ -164,7 +164,8 @@ func (mo *Monitor) queryServer(ctx context.Context, w *pollSession, s *postmaste
 	if v.Senders, err = mo.syncRep.CheckSenders(ctx, w.Conn, a.senders); err != nil {
 		return err
 	}
-	v.End = mo.flushes.end(s, cluster.LSN(a.flushed), v.Senders)
+	v.Flushed = cluster.LSN(a.flushed)
+	v.End = mo.flushes.end(s, v.Flushed, v.Senders)
 	v.Replayed, v.Replayable = v.End, v.End
 	if v.History, err = w.history.of(mo.DataDir, a.file); err != nil {
 		return err
