@@ -40,14 +40,19 @@ func (s *Service) raiseAlarms() {
 	} else if c.URL != "" {
 		texts = s.alarmsWithoutTerm()
 	}
+	texts.excuseColdStart(t)
+	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
+		s.Alarms.Set(kind, texts[kind])
+	}
+}
+
+// excuseColdStart applies the rule of NotListed. t is nil on a member that does not archive.
+func (texts alarmTexts) excuseColdStart(t *term) {
 	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes) {
 		delete(texts, alarmUnrestorable)
 		if t != nil && time.Since(t.began) > FirstUploadWait {
 			texts[alarmArchive] = cmp.Or(texts[alarmArchive], NotListed)
 		}
-	}
-	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
-		s.Alarms.Set(kind, texts[kind])
 	}
 }
 

@@ -1,0 +1,25 @@
+package backup
+
+import (
+	"maps"
+	"testing"
+	"time"
+)
+
+func TestAlarmsBeforeTheFirstListing(t *testing.T) {
+	now := time.Now()
+	for name, c := range map[string]struct {
+		term *term
+		want alarmTexts
+	}{
+		"a standby":      {nil, nil},
+		"a new archive":  {&term{began: now}, alarmTexts{alarmUnrestorable: NotListed}},
+		"a cold start":   {&term{resumes: true, began: now}, nil},
+		"a slow listing": {&term{resumes: true, began: now.Add(-2 * FirstUploadWait)}, alarmTexts{alarmArchive: NotListed}},
+	} {
+		texts := alarmTexts{alarmUnrestorable: NotListed}
+		if texts.excuseColdStart(c.term); !maps.Equal(texts, c.want) {
+			t.Errorf("%s: alarms %v, want %v", name, texts, c.want)
+		}
+	}
+}
