@@ -256,6 +256,10 @@ func (s *storm) thrashMemory() {
 	s.createBig(1_500_000)
 	s.separateCPUs(s.targets)
 	for _, host := range s.targets {
+		// A standby has yet to flush the table. At the lower rate, its write-back would block every
+		// write for 5 s without warning, which on a disk without counters is a hang.
+		_, err := s.local(s.ctx, host, "CHECKPOINT")
+		s.must(err)
 		s.must(s.hosts[host].(place.DiskController).SetDisk(s.ctx, map[string]string{"mbps": "30"}))
 		s.must(s.hosts[host].(place.MemoryLimiter).LimitMemory(s.ctx, 280<<20))
 		s.repeat(host, 20, "SET synchronize_seqscans = off; SET max_parallel_workers_per_gather = 0; SELECT count(*) FROM public.big")
