@@ -59,7 +59,8 @@ func (m *member) startAgent() error {
 	}
 	m.agent = p
 	go func() {
-		fmt.Fprintf(m.log, "%s the agent ended: %v\n", time.Now().Format(time.TimeOnly), p.Wait())
+		err := p.Wait()
+		fmt.Fprintf(m.log, "%s the agent ended: %v\n", time.Now().Format(time.TimeOnly), err)
 		time.Sleep(restartDelay)
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -124,8 +125,12 @@ func (m *member) cutPower() {
 // powerOff needs m.mu.
 func (m *member) powerOff() {
 	if m.agent = nil; m.powered() {
-		_, _, err := m.Host.(place.PowerCycler).Off(m.h.ctx)
+		logged, err := m.log.Stat()
 		must(err)
+		_, _, err = m.Host.(place.PowerCycler).Off(m.h.ctx)
+		must(err)
+		// The lab cuts the disk before it kills the programs, which may crash in between. A real host logs nothing then.
+		must(m.log.Truncate(logged.Size()))
 		m.h.logf("%s has lost power", m.Name())
 	}
 }
