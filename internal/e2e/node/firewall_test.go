@@ -204,6 +204,8 @@ func TestFirewallFaults(t *testing.T) {
 			d.firewall(d.primary, "input", toPostgres+drop)
 			d.serves()
 			d.named(d.standby)
+			// A power cut during its rewind would leave no standby, and commits would wait for timing.degrade.
+			d.await("followed by the former primary", func(s status) bool { return s.Members[d.primary].State == "streaming" })
 			d.failsOver()
 		},
 		"postgres/primary-in-new-reject": func(d *drill) {
