@@ -105,7 +105,8 @@ func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
 	}
 	if err := backup.Drain(ctx, drainWithin, func(req backup.Request) (backup.Response, error) { return c.Backup(ctx, req) }); err != nil {
 		return infraError(fmt.Errorf("cluster %s is stopped, but its archive is not known to be complete: %w.\n"+
-			"Keep the disks and the agent of %s until `holdfast status` shows no archive alarm", s.Cluster, err, s.Primary))
+			"Keep every member's disk, and the agent of %s, until `holdfast status` shows no archive alarm.\n"+
+			"If that host or its data is lost, run `holdfast cluster start` to promote a standby, and then stop again", s.Cluster, err, s.Primary))
 	}
 	return nil
 }

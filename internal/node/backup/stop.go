@@ -38,6 +38,8 @@ func (s *Service) drain(ctx context.Context) error {
 		s.Wake()
 		c, t := s.current()
 		switch state := s.State(); {
+		case ctx.Err() != nil && !state.Postgres.Exists:
+			return errors.New(s.Status().Unarchived() + ": the primary has no data directory")
 		case ctx.Err() != nil:
 			return errors.New(s.Status().Unarchived() + ": Postgres has not stopped on the primary")
 		case !state.stoppedPrimary(s.Self):
