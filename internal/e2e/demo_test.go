@@ -119,10 +119,12 @@ func TestDemo(t *testing.T) {
 	psql := func(sql string) (string, error) {
 		dsn := b.run("dsn", "--for", "libpq")
 		dsn.want(t, 0)
-		cmd, out, _ := b.command("-X", "-A", "-t", "-q", "-c", sql, strings.TrimSpace(dsn.stdout))
+		cmd, out, said := b.command("-X", "-A", "-t", "-q", "-c", sql, strings.TrimSpace(dsn.stdout))
 		cmd.Path = "/usr/bin/psql"
-		err := cmd.Run()
-		return strings.TrimSpace(out.String()), err
+		if err := cmd.Run(); err != nil {
+			return "", fmt.Errorf("%w: %s", err, said.String())
+		}
+		return strings.TrimSpace(out.String()), nil
 	}
 	within("a client writes", func() bool {
 		_, err := psql("DROP TABLE IF EXISTS t; CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
@@ -137,6 +139,10 @@ func TestDemo(t *testing.T) {
 	within("writes go on", func() bool { _, err := psql("INSERT INTO t VALUES (2)"); return err == nil })
 	if rows, err := psql("SELECT count(*) FROM t WHERE id = 1"); err != nil || rows != "1" {
 		t.Errorf("of the first row there are %q, %v", rows, err)
+		for _, node := range []string{"a", "b", "c"} {
+			text, _ := os.ReadFile(filepath.Join(dir, node, "agent.log"))
+			t.Logf("the agent of %s logged:\n%s", node, text)
+		}
 	}
 	b.run("cluster", "demo", "--dir", dir, "--port", strconv.Itoa(port)).want(t, 4, "in use")
 	b.well()
