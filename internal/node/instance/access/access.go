@@ -141,6 +141,13 @@ func (ac *Access) Open(d pgconf.AccessMode, seq uint64) error {
 	return errors.Join(err, proc.Signal(s.Process, syscall.SIGHUP))
 }
 
+// WriteReadOnly writes the rules for a standby that is about to be launched.
+func (ac *Access) WriteReadOnly() error {
+	ac.mu.Lock()
+	defer ac.mu.Unlock()
+	return ac.writeLocked(pgconf.AccessReadOnly)
+}
+
 // writeLocked writes pg_hba.conf on tmpfs. The caller holds mu.
 func (ac *Access) writeLocked(d pgconf.AccessMode) error {
 	if err := ac.WriteVolatile(ac.HBAPath(), []byte(pgconf.HBAText(d, ac.config.UserConfig().HBA, false))); err != nil {

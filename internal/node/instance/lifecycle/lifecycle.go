@@ -119,6 +119,9 @@ func (lc *Lifecycle) launch(ctx context.Context) (*postmaster.Server, error) {
 // PauseAfterFailures delays the start of a standby that keeps failing.
 func (lc *Lifecycle) PauseAfterFailures(ctx context.Context) { lc.failures.pause(ctx) }
 
+// StartFailed reports whether a start has failed since Postgres last stayed up.
+func (lc *Lifecycle) StartFailed() bool { return lc.failures.Last() != "" }
+
 // awaitReady waits until s answers or exits.
 func (lc *Lifecycle) awaitReady(ctx context.Context, s *postmaster.Server) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -156,9 +159,13 @@ func (lc *Lifecycle) prepareStandby(ctx context.Context) error {
 }
 
 // StartStandby starts Postgres as a standby and briefly waits for it to accept connections.
+// Client access is closed, unless fits opens it.
 func (lc *Lifecycle) StartStandby(ctx context.Context, fits func(wal.Report) error) error {
 	s, err := lc.launchStandby(ctx, fits)
 	if err != nil {
+		if lc.access.CurrentMode() == pgconf.AccessReadOnly {
+			lc.access.WriteClosed()
+		}
 		return err
 	}
 	return lc.awaitStandby(ctx, s)

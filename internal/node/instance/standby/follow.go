@@ -27,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -120,10 +121,7 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		fo.lifecycle.PauseAfterFailures(ctx)
 		fo.awaitUpstream(ctx, at, cred, pgname.Slot(x.Name))
 		took.Lap("upstream")
-		if err := fo.lifecycle.StartStandby(ctx, fo.walFiles.CheckNotDiverged); err != nil {
-			return err
-		}
-		return fo.admitReaders(p)
+		return fo.start(ctx, p)
 	}
 	before := fo.postmaster.Receivers() // excludes receivers that the reload starts
 	if was == next && s.Managed && fo.access.CurrentMode() == pgconf.AccessReadOnly && fo.activeConninfo(ctx) == next {
@@ -144,6 +142,22 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		}
 	}
 	return err
+}
+
+// start launches a standby that admits readers as soon as it accepts connections. A rejection would
+// keep libpq from trying its next host, which may be the primary. After a failed start, readers are
+// admitted by a reload, because Postgres survives a bad rule only then.
+func (fo *Follower) start(ctx context.Context, p fenceToken) error {
+	err := fo.lifecycle.StartStandby(ctx, func(rep wal.Report) error {
+		if err := fo.walFiles.CheckNotDiverged(rep); err != nil || fo.lifecycle.StartFailed() {
+			return err
+		}
+		return p.do(fo.access.WriteReadOnly)
+	})
+	if err != nil {
+		return err
+	}
+	return fo.admitReaders(p)
 }
 
 // admitReaders opens read-only client access and reloads the server.
