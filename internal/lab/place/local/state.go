@@ -136,6 +136,9 @@ func (s *state) record(pid int) error {
 // startTime is when a process started, in clock ticks after the machine's boot.
 func startTime(pid int) (uint64, error) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if errors.Is(err, unix.ESRCH) { // it was reaped between the open and the read
+		return 0, fs.ErrNotExist
+	}
 	if err != nil {
 		return 0, err
 	}
