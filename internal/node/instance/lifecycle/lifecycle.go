@@ -119,9 +119,6 @@ func (lc *Lifecycle) launch(ctx context.Context) (*postmaster.Server, error) {
 // PauseAfterFailures delays the start of a standby that keeps failing.
 func (lc *Lifecycle) PauseAfterFailures(ctx context.Context) { lc.failures.pause(ctx) }
 
-// StartFailed reports whether a start has failed since Postgres last stayed up.
-func (lc *Lifecycle) StartFailed() bool { return lc.failures.Last() != "" }
-
 // awaitReady waits until s answers or exits.
 func (lc *Lifecycle) awaitReady(ctx context.Context, s *postmaster.Server) error {
 	ctx, cancel := context.WithCancelCause(ctx)

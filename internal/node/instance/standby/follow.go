@@ -145,11 +145,10 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 }
 
 // start launches a standby that admits readers as soon as it accepts connections. A rejection would
-// keep libpq from trying its next host, which may be the primary. After a failed start, readers are
-// admitted by a reload, because Postgres survives a bad rule only then.
+// keep libpq from trying its next host, which may be the primary.
 func (fo *Follower) start(ctx context.Context, p fenceToken) error {
 	err := fo.lifecycle.StartStandby(ctx, func(rep wal.Report) error {
-		if err := fo.walFiles.CheckNotDiverged(rep); err != nil || fo.lifecycle.StartFailed() {
+		if err := fo.walFiles.CheckNotDiverged(rep); err != nil {
 			return err
 		}
 		return p.do(fo.access.WriteReadOnly)
@@ -157,7 +156,7 @@ func (fo *Follower) start(ctx context.Context, p fenceToken) error {
 	if err != nil {
 		return err
 	}
-	return fo.admitReaders(p)
+	return fo.admitReaders(p) // the rules may have changed just before the launch
 }
 
 // admitReaders opens read-only client access and reloads the server.

@@ -67,14 +67,20 @@ func TestStartingStandbyRejectsNoClient(t *testing.T) {
 	}
 }
 
-// Postgres refuses to start with a rule that a reload would only report.
-func TestStandbyStartsDespiteABadRule(t *testing.T) {
+// Clients pass over a standby that is down, while one that runs with closed access stops them.
+func TestStandbyWithABadRuleStaysDown(t *testing.T) {
 	t.Parallel()
-	p, _ := stoppedStandby(t, "host all all 10.0.0.0/8 ldap")
-	p.Until(func() error {
-		tryFollow(p)
-		return p.Streams("b", "a")
-	})
+	p, b := stoppedStandby(t, "host all all 10.0.0.0/8 ldap")
+	for range 2 {
+		p.Until(func() error {
+			if d := tryFollow(p); b.Postmaster.Current() != nil || !strings.Contains(d.Why, "pg_hba.conf") {
+				return instancetest.ErrNotYet
+			}
+			return nil
+		})
+	}
+	b.Config.SetUserConfig(pgconf.Own{Settings: b.Cfg.Settings})
+	p.Follow("b", "a", 1)
 }
 
 func TestFailedLaunchLeavesAccessClosed(t *testing.T) {
