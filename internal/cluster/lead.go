@@ -249,6 +249,9 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 		return
 	}
 	m.lead.tries = 0
+	if m.refuses == RefusesStarting { // the last probe is older than this answer
+		m.refuses = RefusesNone
+	}
 	if kind == opPromote && m.lead.phase == leadUp {
 		fork, _ := m.cluster.Fork()
 		n := len(m.pg.History)

@@ -198,9 +198,10 @@ func orders(t *testing.T, b *bench, dir string) {
 	if !strings.Contains(o.stdout, "accepting writes") {
 		t.Errorf("restart: %+v", o)
 	}
-	must(t, json.Unmarshal([]byte(b.run("status", "--json").stdout), &s))
+	o = b.run("status", "--json")
+	must(t, json.Unmarshal([]byte(o.stdout), &s))
 	if !s.Open {
-		t.Error("restarted, and not open")
+		t.Errorf("restarted, and not open: %s", o.stdout)
 	}
 	last := "c"
 	if s.Primary == last {
