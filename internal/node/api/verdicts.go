@@ -54,6 +54,8 @@ func (l *Local) WritesFail() string {
 		return why
 	}
 	switch {
+	case l.Open && l.Postgres.ReloadRejected && !l.Postgres.AcceptsClients:
+		return "Postgres has not loaded the client rules, so new connections may be rejected"
 	case l.Unproven == probe.ProbesFail:
 		return "test commits time out or fail, so Postgres or its disk hangs"
 	case l.CommitsBlocked && l.Alarms[maintainer.AlarmAgentSQL.String()] != "":
