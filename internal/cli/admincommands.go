@@ -26,7 +26,7 @@ func adminCmds(env Env) []*cobra.Command {
 	}
 	restart := func(env Env) *cobra.Command {
 		return withRolling(env, newAdminCmd(env, "restart", "Restart Postgres on the primary, or on all members in turn",
-			"Restart Postgres on the primary, for example to apply a setting. The standbys wait instead of\nstarting a failover.", cluster.Restart, "", restarted))
+			"Restart Postgres on the primary, for example to apply a setting. With the default profile, the\nstandbys wait 18 s before they start a failover.", cluster.Restart, "", restarted))
 	}
 	return []*cobra.Command{
 		withStatusJSON(env, newSwitchoverCmd), withStatusJSON(env, newFailoverCmd), withStatusJSON(env, restart), withStatusJSON(env, newAcknowledgeCmd),
