@@ -70,7 +70,7 @@ func TestConfigValidation(t *testing.T) {
 		"nobody could log in":             {"session_preload_libraries=/dev/null"},
 		"cipher":                          {"ssl_ciphers=none"},
 		"extension rejects":               {"shared_preload_libraries=plpgsql", "plpgsql.variable_conflict=x"},
-		"=***: ":                          {"--hba", "host all all 127.0.0.1/32 ldap ldapbindpasswd=test-only"},
+		"=***: ":                          {"--hba", "host all all 127.0.0.1/32 ldap ldapbasedn=o=x ldapport=none ldapbindpasswd=test-only"},
 		"without a password":              {"--hba", "host all all all trust"},
 	} {
 		expectOutput(t, a, 1, text, append([]string{"config", "set"}, args...)...)

@@ -126,12 +126,11 @@ func ruleAddress(f []string) (rest []string, here bool, bad string) {
 	return f[2:], ip.IsLoopback() && ones >= 8, ""
 }
 
-// methods maps the authentication methods of all supported versions to their options.
+// methods maps the authentication methods of all supported versions on Linux to their options.
 var methods = map[string][]string{
-	"scram-sha-256": nil, "reject": nil, "trust": nil, "md5": nil, "password": nil, "bsd": nil,
+	"scram-sha-256": nil, "reject": nil, "trust": nil, "md5": nil, "password": nil,
 	"cert": {"map"}, "peer": {"map"}, "ident": {"map"}, "gss": {"map", "include_realm", "krb_realm"},
-	"sspi": {"map", "include_realm", "krb_realm", "compat_realm", "upn_username"},
-	"pam":  {"pamservice", "pam_use_hostname"},
+	"pam": {"pamservice", "pam_use_hostname"},
 	"ldap": {"ldapserver", "ldapport", "ldapscheme", "ldaptls", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn", "ldapbindpasswd",
 		"ldapsearchattribute", "ldapsearchfilter", "ldapurl"},
 	"radius": {"radiusservers", "radiussecrets", "radiusports", "radiusidentifiers"},
@@ -153,13 +152,20 @@ func checkMethod(kind string, f []string, here bool) (why, fix string) {
 		return "peer works over the local socket only", "use type local or method scram-sha-256"
 	case m == "cert":
 		return noClientCert, "use hostssl with scram-sha-256"
-	case (m == "gss" || m == "sspi") && kind == "local":
+	case m == "gss" && kind == "local":
 		return m + " does not work over the local socket", "use peer or scram-sha-256"
 	}
 	if kind == "hostssl" {
 		options = append(slices.Clone(options), "clientcert", "clientname")
 	}
+	var given []string
 	for _, o := range f[1:] {
+		for i, item := range listItem.FindAllString(o, -1) {
+			name, _, _ := strings.Cut(strings.Trim(item, `"`), "=")
+			if given = append(given, name); i > 0 && !slices.Contains(options, name) {
+				return "a comma ends an option's value", "put the value in double quotes"
+			}
+		}
 		name, _, ok := strings.Cut(strings.Trim(o, `"`), "=")
 		switch {
 		case !ok:
@@ -171,6 +177,30 @@ func checkMethod(kind string, f []string, here bool) (why, fix string) {
 		case name == "clientcert":
 			return noClientCert, "remove the option; use hostssl with scram-sha-256 for passwords"
 		}
+	}
+	return checkOptionSet(m, given)
+}
+
+// listItem matches up to the next comma outside quotes.
+var listItem = regexp.MustCompile(`(?:"[^"]*"|[^,"])+`)
+
+// checkOptionSet finds missing options, and those that exclude each other.
+func checkOptionSet(method string, given []string) (why, fix string) {
+	has := func(anyOf ...string) bool {
+		return slices.ContainsFunc(anyOf, func(name string) bool { return slices.Contains(given, name) })
+	}
+	for _, name := range map[string][]string{"radius": {"radiusservers", "radiussecrets"}, "oauth": {"issuer", "scope"}}[method] {
+		if !has(name) {
+			return method + " needs the option " + name, "add it"
+		}
+	}
+	switch simpleBind := has("ldapprefix", "ldapsuffix"); {
+	case method == "ldap" && !simpleBind && !has("ldapbasedn", "ldapurl"):
+		return "ldap needs ldapbasedn, ldapurl, ldapprefix or ldapsuffix", "add one of them"
+	case simpleBind && has("ldapbasedn", "ldapbinddn", "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter"):
+		return "ldapprefix and ldapsuffix exclude the options for a search", "use either a simple bind or a search"
+	case has("ldapsearchattribute") && has("ldapsearchfilter"):
+		return "ldapsearchattribute and ldapsearchfilter exclude each other", "remove one of them"
 	}
 	return "", ""
 }
