@@ -243,6 +243,7 @@ func (WriteRow) effect()           {}
 func (Follow) effect()             {}
 func (Rewind) effect()             {}
 func (Ping) effect()               {}
+func (PingPostmaster) effect()     {}
 func (ProbeLink) effect()          {}
 func (Reclone) effect()            {}
 func (FetchWAL) effect()           {}
@@ -288,7 +289,7 @@ func (k AlarmKind) String() string {
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{}, PingPostmaster{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}

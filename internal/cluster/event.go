@@ -254,22 +254,23 @@ type Announcement struct {
 	Version uint64 `json:"Version,omitempty"`
 }
 
-func (Started) event()      {}
-func (AgentChecked) event() {}
-func (Tick) event()         {}
-func (ReadDone) event()     {}
-func (ProposeDone) event()  {}
-func (Leadership) event()   {}
-func (Applied) event()      {}
-func (Voters) event()       {}
-func (Received) event()     {}
-func (PostgresSeen) event() {}
-func (Done) event()         {}
-func (Reloaded) event()     {}
-func (RowCommitted) event() {}
-func (LinkProbed) event()   {}
-func (CheckLinks) event()   {}
-func (Probed) event()       {}
-func (ProbeLate) event()    {}
-func (Pinged) event()       {}
-func (Command) event()      {}
+func (Started) event()          {}
+func (AgentChecked) event()     {}
+func (Tick) event()             {}
+func (ReadDone) event()         {}
+func (ProposeDone) event()      {}
+func (Leadership) event()       {}
+func (Applied) event()          {}
+func (Voters) event()           {}
+func (Received) event()         {}
+func (PostgresSeen) event()     {}
+func (Done) event()             {}
+func (Reloaded) event()         {}
+func (RowCommitted) event()     {}
+func (LinkProbed) event()       {}
+func (CheckLinks) event()       {}
+func (Probed) event()           {}
+func (ProbeLate) event()        {}
+func (Pinged) event()           {}
+func (PostmasterPinged) event() {}
+func (Command) event()          {}

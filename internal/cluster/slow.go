@@ -22,6 +22,13 @@ type Pinged struct {
 	AgentGone bool // only Postgres's port took the connection
 }
 
+// PingPostmaster asks whether a peer's Postgres answers a new connection within Timing.Stall. It does
+// on a starved host, but not on a frozen one. That costs the peer a fork.
+type PingPostmaster struct{ To NodeID }
+
+// PostmasterPinged answers a PingPostmaster that succeeded.
+type PostmasterPinged struct{ To NodeID }
+
 // SlowLimit is how long a sign of life other than a heartbeat can excuse a host, and for how long
 // an overload is remembered.
 func (t Timing) SlowLimit() time.Duration { return 3 * t.Stall }
@@ -119,8 +126,7 @@ func (m *machine) alive(id NodeID) bool {
 		return silence < t.overloadLimit()
 	}
 	serving := m.now-m.walMovedAt(p) < t.Stall || p.agentGoneAt > p.heardAt // a new agent may be starting; if not, the guard stops Postgres
-	starved := p.lateAt != 0 && p.heardAt-p.lateAt < t.Stall                // a host that freezes was prompt until then
-	return silence < t.Stall || (serving || starved) && silence < t.SlowLimit()
+	return silence < t.Stall || (serving || p.starved(t)) && silence < t.SlowLimit()
 }
 
 // walMovedAt returns when a peer's Postgres was last seen to send or to acknowledge WAL.
@@ -153,9 +159,22 @@ func (m *machine) pinged(e Pinged) {
 	if p.pingedAt = m.now; e.AgentGone {
 		p.agentGoneAt = m.now
 	} else if p.heard && !m.fresh(e.To) {
+		if p.silentAt <= p.heardAt && e.To == m.cluster.Primary.Node && !p.starved(m.cfg.Timing) {
+			m.emit(PingPostmaster{To: e.To})
+		}
 		p.silentAt = m.now
 	}
 }
+
+// postmasterPinged ignores an answer that a heartbeat has overtaken.
+func (m *machine) postmasterPinged(e PostmasterPinged) {
+	if p := m.peer(e.To); p != nil && !m.fresh(e.To) {
+		p.starvedAt = m.now
+	}
+}
+
+// starved reports whether the peer was seen to be slow, and not frozen, since just before its last heartbeat.
+func (p *peer) starved(t Timing) bool { return p.starvedAt != 0 && p.heardAt-p.starvedAt < t.Stall }
 
 // busyLink reports whether load at either end explains a slow connection to a live peer.
 func (m *machine) busyLink(id NodeID) bool {

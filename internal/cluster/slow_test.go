@@ -86,19 +86,21 @@ func TestSelfFenceOfAnAgentThatAdoptsAPrimary(t *testing.T) {
 	}
 }
 
-// No WAL moves in a storm of reads, so only the heartbeats tell a starved primary from a frozen one.
+// No WAL moves in a storm of reads, so only the heartbeats and the postmaster tell a starved primary from a frozen one.
 func TestSilenceOfAPrimaryWithoutWrites(t *testing.T) {
 	const s, beat = time.Second, time.Second / 10
 	for _, x := range []struct {
 		name     string
 		gap, ago time.Duration // an earlier silence, and the prompt heartbeats since
 		powered  bool
+		answers  bool // its postmaster
 		dead     time.Duration
 	}{
-		{"frozen", 0, 0, true, 3 * s},
-		{"late before", s, s, true, 9 * s},
-		{"late long before", s, 4 * s, true, 3 * s},
-		{"late, and then without power", s, 0, false, s/2 + beat},
+		{"frozen", 0, 0, true, false, 3 * s},
+		{"starved without warning", 0, 0, true, true, 9 * s},
+		{"late before", s, s, true, false, 9 * s},
+		{"late long before", s, 4 * s, true, false, 3 * s},
+		{"late, and then without power", s, 0, false, false, s/2 + beat},
 	} {
 		m := &machine{State: New(Config{Self: "b", Peers: []NodeID{"a"}, Timing: Timing{Heartbeat: beat, Suspect: s / 2, Stall: 3 * s}})}
 		m.now, m.cluster.Primary.Node = time.Hour, "a"
@@ -110,10 +112,19 @@ func TestSilenceOfAPrimaryWithoutWrites(t *testing.T) {
 		for m.heartbeat("a", hb); m.now < last; m.heartbeat("a", hb) {
 			m.now += beat
 		}
-		for m.alive("a") {
+		asked := 0
+		for m.out = nil; m.alive("a"); m.out = nil {
 			if m.now += beat; x.powered {
 				m.pinged(Pinged{To: "a"})
 			}
+			if slices.Contains(m.out, Effect(PingPostmaster{To: "a"})) {
+				if asked++; x.answers {
+					m.postmasterPinged(PostmasterPinged{To: "a"})
+				}
+			}
+		}
+		if asked > 1 {
+			t.Errorf("%s: one silence cost the primary %d forks", x.name, asked)
 		}
 		if took := m.now - last; took != x.dead {
 			t.Errorf("%s: counts as dead after %v, want %v", x.name, took, x.dead)

@@ -165,7 +165,7 @@ type peer struct {
 	pingedAt    time.Duration // its kernel last answered, or see excusePeers
 	agentGoneAt time.Duration // only its Postgres's port answered
 	silentAt    time.Duration // and did so while its agent was silent
-	lateAt      time.Duration // a heartbeat last ended such a silence
+	starvedAt   time.Duration // a heartbeat last ended such a silence, or its Postgres answered in one
 	startAt     time.Duration // since when its Postgres recovers; 0: it does not
 	sickAt      time.Duration // since when it has called itself unhealthy; 0: healthy
 	voterID     uint64        // the voter it last spoke for, and the highest

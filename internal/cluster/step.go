@@ -63,6 +63,9 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.probeEnded(e)
 	case ProbeLate:
 		m.probeLate(e)
+	case PostmasterPinged:
+		m.peers = slices.Clone(m.peers)
+		m.postmasterPinged(e)
 	case Pinged:
 		m.peers = slices.Clone(m.peers)
 		m.pinged(e)
@@ -388,7 +391,7 @@ func (m *machine) heartbeat(from NodeID, hb Heartbeat) {
 		p.postgres.failures, p.probed = 0, false
 	}
 	if p.silentAt > p.heardAt {
-		p.lateAt = m.now
+		p.starvedAt = m.now
 	}
 	p.heard, p.heardAt, p.hb = true, m.now, hb
 	if hb.Voter != 0 {

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgproto3"
+
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
@@ -42,6 +44,32 @@ func (a *agent) ping(ctx context.Context, e cluster.Ping) {
 	case errors.Is(err, syscall.ECONNREFUSED) && e.Postgres && a.knock(ctx, h.Postgres, a.Timing.Suspect) == nil:
 		a.Tell(cluster.Pinged{To: e.To, AgentGone: true})
 	}
+}
+
+// pingPostmaster tells the core if a peer's Postgres answers.
+func (a *agent) pingPostmaster(ctx context.Context, e cluster.PingPostmaster) {
+	ctx, cancel := context.WithTimeout(ctx, a.Timing.Stall)
+	defer cancel()
+	if h, ok := a.Roster.Current().Host(e.To); ok && postgresAnswers(ctx, a.Platform().Resolve(h.Postgres)) {
+		a.Tell(cluster.PostmasterPinged(e))
+	}
+}
+
+// postgresAnswers asks for GSSAPI encryption, and leaves. That needs no login and no free connection,
+// and Postgres does not log it, as it would an abandoned TLS handshake.
+func postgresAnswers(ctx context.Context, address string) bool {
+	c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = c.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
+	request, _ := new(pgproto3.GSSEncRequest).Encode(nil)
+	var answer [1]byte
+	if _, err = c.Write(request); err == nil {
+		_, err = c.Read(answer[:])
+	}
+	return err == nil && (answer[0] == 'G' || answer[0] == 'N')
 }
 
 // knock opens a connection and closes it. Neither an agent nor Postgres logs one without data.

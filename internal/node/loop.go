@@ -243,6 +243,8 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.Work.Go(func() { l.probeLink(l.Ctx, x) })
 	case cluster.Ping:
 		l.Work.Go(func() { l.ping(l.Ctx, x) })
+	case cluster.PingPostmaster:
+		l.Work.Go(func() { l.pingPostmaster(l.Ctx, x) })
 	case cluster.SavePromise:
 		l.Work.Go(func() {
 			err := l.startup.SavePromise(x.Epoch)

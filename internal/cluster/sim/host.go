@@ -267,6 +267,8 @@ func (n *node) do(e cluster.Effect) {
 		n.probeLink(x)
 	case cluster.Ping:
 		n.ping(x)
+	case cluster.PingPostmaster:
+		n.pingPostmaster(x, int(Timing().Stall.Milliseconds()))
 	case cluster.SavePromise:
 		n.op(x.ID, n.flushTime(), true, func() cluster.Done {
 			n.disk.Promise, n.disk.HasPromise = max(n.disk.Promise, x.Epoch), true

@@ -21,7 +21,7 @@ type overloadState struct {
 const (
 	unnoticedStall  = 300
 	bearableStall   = 2400
-	unbearableStall = 14000
+	unbearableStall = 17000 // two thirds of it outlast Timing.SlowLimit
 )
 
 // generateStorm makes a schedule in which nothing goes wrong but load, and perhaps a power cut during it.
@@ -163,5 +163,16 @@ func (n *node) ping(x cluster.Ping) {
 	postgres := x.Postgres && o.pg.running && w.dials(postgresPort, n.i, o.i)
 	if gone := !o.alive; o.up && w.dials(agentPort, n.i, o.i) && (!gone || postgres) {
 		n.tell(2, func() { n.deliver(cluster.Pinged{To: x.To, AgentGone: gone}) })
+	}
+}
+
+// pingPostmaster is answered if Postgres gets a turn in the time that is left.
+func (n *node) pingPostmaster(x cluster.PingPostmaster, left int) {
+	switch o := n.w.find(x.To); {
+	case left <= 0 || !n.alive || !o.up || !o.pg.running || o.slow.logins || !n.w.dials(postgresPort, n.i, o.i):
+	case o.still(onPG):
+		n.w.after(100, func() { n.pingPostmaster(x, left-100) })
+	default:
+		n.tell(2, func() { n.deliver(cluster.PostmasterPinged(x)) })
 	}
 }

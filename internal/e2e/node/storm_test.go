@@ -79,6 +79,18 @@ func TestStormOfReads(t *testing.T) {
 	s.endure(time.Second, func() {})
 }
 
+// A storm can begin so suddenly that neither a late heartbeat nor WAL comes before the agent's first long silence.
+func TestSilentAgentBesideALivePostgres(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newStorm(t, false)
+	s.repeat(s.primary, 1, "SELECT pg_sleep(1)")
+	time.Sleep(10 * time.Second) // the set-up's WAL and delays are forgotten by then
+	s.must(s.procs[s.primary].Signal(int(syscall.SIGSTOP)))
+	time.Sleep(5 * time.Second) // a frozen host is replaced after 3 s
+	s.must(s.procs[s.primary].Signal(int(syscall.SIGCONT)))
+	s.endure(3*time.Second, func() {})
+}
+
 // A new agent needs time to start on an overloaded host. The standbys and the guard wait for it.
 func TestAgentRestartInAStorm(t *testing.T) {
 	testenv.SkipUnlessLong(t)
