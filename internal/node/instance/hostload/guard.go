@@ -4,9 +4,9 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
@@ -18,19 +18,20 @@ import (
 
 // This file is what the guard process does about load. It has no Instance.
 
-// WatchBusyPrimary returns a function that reports whether Postgres was short of CPUs at the call,
-// and all of the members' WAL senders of that time still run. An election ends some of them.
+// WatchBusyPrimary returns a function that reports whether Postgres was short of CPUs when it was
+// first asked, and all of the members' present WAL senders still run. An election ends some of them.
+// A sample now would count the backends that an agent's death has just woken.
 func WatchBusyPrimary(dataDir string) func() bool {
 	dir := fileops.ResolveSymlinks(dataDir)
 	senders := slices.DeleteFunc(proc.InDataDir(dir), func(p proc.Process) bool {
 		return !proc.IsAuxiliary(p.Title, "walsender "+pgname.RoleReplication+" ") || !strings.Contains(p.Title, " streaming ")
 	})
-	var load cluster.Load
-	if len(senders) > 0 {
-		load, _ = loadOf(dir, senders[0].PPID)
-	}
+	cpuBound := sync.OnceValue(func() bool {
+		load, _ := loadOf(dir, senders[0].PPID)
+		return load.CPUBound()
+	})
 	return func() bool {
-		return load.CPUBound() && !slices.ContainsFunc(senders, func(p proc.Process) bool { return !p.Alive() })
+		return len(senders) > 0 && cpuBound() && !slices.ContainsFunc(senders, func(p proc.Process) bool { return !p.Alive() })
 	}
 }
 
