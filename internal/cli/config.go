@@ -8,12 +8,14 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/goccy/go-yaml"
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -72,6 +74,10 @@ func newConfigCheckCmd(env Env) *cobra.Command {
 			}
 			if err != nil {
 				return err
+			}
+			if slices.ContainsFunc(c.Postgres.HBA, hba.NeedsServer) {
+				result.Complete = false
+				result.Notes = append(result.Notes, "Option values and regular expressions in postgres.hba were not checked. Run `holdfast node --check` on the host to check them.")
 			}
 			verdict := "is only partly checked"
 			if result.Complete {

@@ -49,6 +49,12 @@ func Check(line string) (why, fix string) {
 	return checkMethod(f[0], rest, here)
 }
 
+// NeedsServer reports whether a rule has options or a regular expression, whose values Check does not judge.
+func NeedsServer(line string) bool {
+	f, _ := ruleFields(line)
+	return len(f) > 3 && (strings.Contains(f[1]+f[2], "/") || strings.Contains(f[len(f)-1], "="))
+}
+
 // ruleFields splits a rule as Postgres does. Quotes are kept and protect spaces and commas, a
 // comma-separated list is one field, and # starts a comment.
 func ruleFields(line string) (fields []string, whole bool) {

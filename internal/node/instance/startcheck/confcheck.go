@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
+	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
@@ -20,8 +21,8 @@ import (
 )
 
 // NextStart says why Postgres would not start or a copy of its data directory would fail. Such errors
-// do not keep the agent from starting, since its vote is needed. Without a data directory, it tries
-// the settings on an empty server.
+// do not keep the agent from starting, since its vote is needed. An empty server tries the rules
+// that need one, and the settings if there is no data directory.
 func NextStart(ctx context.Context, cfg pgenv.Config, own pgconf.Own) error {
 	u, err := pgenv.LookupUser(cfg.OSUser)
 	if err != nil {
@@ -34,7 +35,8 @@ func NextStart(ctx context.Context, cfg pgenv.Config, own pgconf.Own) error {
 	config := pgconf.New(en, own)
 	config.Shared.Load(en)
 	own, data := config.UserConfig(), datadir.New(en, config)
-	if data.HasUsableData() {
+	hasData := data.HasUsableData()
+	if hasData {
 		running := 0
 		if all := slices.DeleteFunc(proc.InDataDir(cfg.DataDir), func(p proc.Process) bool { return !p.IsPostmaster() }); len(all) > 0 {
 			running = all[0].PID
@@ -42,12 +44,14 @@ func NextStart(ctx context.Context, cfg pgenv.Config, own pgconf.Own) error {
 		if err := data.CheckLayout(); err != nil {
 			return err
 		}
-		return NewProbe(en, pgconf.NextStart(en, own), running).CheckFiles(ctx, data, dircheck.BreaksCopy)
+		if err := NewProbe(en, pgconf.NextStart(en, own), running).CheckFiles(ctx, data, dircheck.BreaksCopy); err != nil {
+			return err
+		}
 	}
-	if len(own.Settings) == 0 {
+	if (hasData || len(own.Settings) == 0) && !slices.ContainsFunc(own.HBA, hba.NeedsServer) {
 		return nil
 	}
-	problems, err := RunTrial(ctx, en, own, false)
+	problems, err := RunTrial(ctx, en, own, hasData)
 	if len(problems) > 0 {
 		return errors.New(strings.Join(problems, "; "))
 	}
