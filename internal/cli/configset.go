@@ -141,14 +141,18 @@ func renderSettingsChange(q api.SettingsRequest, r api.SettingsReply) string {
 // memberRows is a table whose last column lists the members that a row applies to.
 type memberRows [][]string
 
-func (t *memberRows) add(member string, cells ...string) {
-	for _, row := range *t {
+func (t *memberRows) add(member string, cells ...string) { t.addFrom(0, member, cells...) }
+
+// addFrom shares no row before first, and returns the index after the member's row.
+func (t *memberRows) addFrom(first int, member string, cells ...string) int {
+	for i, row := range (*t)[first:] {
 		if slices.Equal(row[:len(cells)], cells) {
 			row[len(cells)] += ", " + member
-			return
+			return first + i + 1
 		}
 	}
 	*t = append(*t, append(cells, member))
+	return len(*t)
 }
 
 func renderSettings(l api.SettingsList) string {
@@ -157,8 +161,9 @@ func renderSettings(l api.SettingsList) string {
 		for name, value := range values {
 			settings.add(member, name, cmp.Or(value, "''"), source)
 		}
+		next := 0
 		for _, rule := range hba {
-			rules.add(member, pgsettings.Redact(rule), source)
+			next = rules.addFrom(next, member, pgsettings.Redact(rule), source)
 		}
 	}
 	for _, m := range l.Members {

@@ -20,6 +20,7 @@ func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
 	r := maintenance.RollingRestart{Progress: env.Stdout}
 	cmd.Long += "\n\nWith --rolling, restart the standbys one at a time and then switch over. This applies pending settings\n" +
 		"and PostgreSQL minor upgrades. It stops at the first member that does not come back, and is safe to interrupt.\n" +
+		"If you have edited node.yaml, run `holdfast config reload` on each host first.\n" +
 		"The switchover empties unlogged tables: the command names them first, and asks on a terminal."
 	cmd.Example += "\n  holdfast restart --rolling"
 	f := cmd.Flags()

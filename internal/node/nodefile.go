@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -47,13 +48,16 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 			invalid = fmt.Errorf("%s would fail at the agent's next start: %w", filepath.Base(file), err)
 		}
 		r.inst.ReportNodeFile(invalid)
+		r.mu.Lock()
+		r.pending.Store(err == nil && !sameSettings(cmp.Or(r.last, r.Config), next))
+		r.mu.Unlock()
 	}
 }
 
 // trySettings says why Postgres would not start with the settings and rules of next, if they are new. An error
 // that the settings in force cause as well is no reason to refuse them.
 func (r *reloader) trySettings(ctx context.Context, now, next *config.Node) error {
-	if r.inst == nil || maps.Equal(now.Postgres.Settings, next.Postgres.Settings) && slices.Equal(now.Postgres.HBA, next.Postgres.HBA) {
+	if r.inst == nil || sameSettings(now, next) {
 		return nil
 	}
 	err := r.inst.TryNodeConfig(ctx, process.OwnSettings(next))
@@ -64,4 +68,8 @@ func (r *reloader) trySettings(ctx context.Context, now, next *config.Node) erro
 		return nil
 	}
 	return fmt.Errorf("postgres.settings or postgres.hba: %w", err)
+}
+
+func sameSettings(a, b *config.Node) bool {
+	return maps.Equal(a.Postgres.Settings, b.Postgres.Settings) && slices.Equal(a.Postgres.HBA, b.Postgres.HBA)
 }

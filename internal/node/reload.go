@@ -25,7 +25,8 @@ type reloader struct {
 	archive *archiveLink
 	notify  *status.Notifications
 
-	rules atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
+	rules   atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
+	pending atomic.Bool              // see api.Local.PendingReload
 
 	mu   sync.Mutex
 	last *config.Node
@@ -66,6 +67,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
 	out.Agent = c.Differs(next)
 	r.last = &c
+	r.pending.Store(false)
 	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
 	r.notify.Configure(c.Notify)
 	if r.inst != nil {

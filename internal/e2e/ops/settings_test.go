@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -56,6 +57,19 @@ func TestConfigSetAndRollingRestart(t *testing.T) {
 	load.Verify()
 	expectSetting(t, "max_connections", "120", c.Nodes...)
 	expectOutput(t, b, 0, "No restart is pending", "restart", "--rolling", "--pending")
+}
+
+func TestEditedRules(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: []string{"--hba", "host all all all scram-sha-256"}})
+	a := c.Node("a")
+	a.EditConfig(strings.NewReplacer("scram-sha-256", "ldap ldapserver=127.0.0.1 ldapbasedn=o=x ldapport=none").Replace)
+	expectOutput(t, a, 4, "invalid LDAP port", "node", "--check")
+	a.EditConfig(strings.NewReplacer("ldapport=none", "ldapport=1").Replace)
+	expectOutput(t, a, 0, "Checks passed", "node", "--check")
+	pending := func(s api.Status) bool { return strings.Contains(strings.Join(s.Warnings, ""), "not in force") }
+	c.Await("a warning about the edit", pending)
+	a.MustRun("config", "reload")
+	c.Await("the end of the warning", func(s api.Status) bool { return !pending(s) })
 }
 
 func TestConfigValidation(t *testing.T) {

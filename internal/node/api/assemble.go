@@ -81,6 +81,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.describeSingle()
 	s.describeProxies(answers)
 	s.describeRules(answers)
+	s.describeEdits(answers)
 	s.describeNotifications(answers)
 	s.Failovers = MergeFailovers(answers)
 	return s

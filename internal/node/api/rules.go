@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// describeRules warns of a standby that would refuse clients which the primary admits. It may
+// describeRules warns of a standby that would treat clients differently from the primary. It may
 // have other rules on purpose, so that does not make a failover unready.
 func (s *Status) describeRules(answers []*Local) {
 	p := slices.IndexFunc(answers, func(l *Local) bool { return l != nil && string(l.Node) == s.Primary && l.OwnRules != nil })
@@ -17,13 +17,47 @@ func (s *Status) describeRules(answers []*Local) {
 		if l == nil || l.OwnRules == nil || s.Members[i].Role != RoleStandby {
 			continue
 		}
-		for _, rule := range *answers[p].OwnRules {
-			same := func(other string) bool { return slices.Equal(strings.Fields(rule), strings.Fields(other)) }
-			if !slices.ContainsFunc(*l.OwnRules, same) {
-				s.Warnings = append(s.Warnings, fmt.Sprintf("after a failover to %s, clients may be refused: its postgres.hba lacks the primary's rule for %q. Add it to node.yaml there, and run `holdfast config reload`", l.Node, withoutOptions(rule)))
-				break
+		if difference := ruleDifference(*answers[p].OwnRules, *l.OwnRules); difference != "" {
+			s.Warnings = append(s.Warnings, fmt.Sprintf("a failover to %s may change who can log in: its postgres.hba %s. Give both node.yaml files the same rules in the same order, and run `holdfast config reload`", l.Node, difference))
+		}
+	}
+}
+
+// ruleDifference names a rule that a standby lacks, or two with different methods that it has swapped.
+func ruleDifference(primary, standby []string) string {
+	place := func(rules []string, rule string) int {
+		return slices.IndexFunc(rules, func(other string) bool { return slices.Equal(strings.Fields(rule), strings.Fields(other)) })
+	}
+	for _, rule := range primary {
+		at := place(standby, rule)
+		if at < 0 {
+			return fmt.Sprintf("lacks the primary's rule %q", withoutOptions(rule))
+		}
+		for _, earlier := range primary[:place(primary, rule)] {
+			if methodOf(earlier) != methodOf(rule) && place(standby, earlier) > at {
+				return fmt.Sprintf("has %q before %q, unlike the primary's", withoutOptions(rule), withoutOptions(earlier))
 			}
 		}
+	}
+	return ""
+}
+
+func methodOf(rule string) string {
+	rule, _, _ = strings.Cut(rule, "#")
+	rule = withoutOptions(rule)
+	return rule[strings.LastIndex(rule, " ")+1:]
+}
+
+// describeEdits warns of settings and rules that wait for a reload. A restart of Postgres does not apply them.
+func (s *Status) describeEdits(answers []*Local) {
+	var edited []string
+	for _, l := range answers {
+		if l != nil && l.PendingReload {
+			edited = append(edited, string(l.Node))
+		}
+	}
+	if len(edited) > 0 {
+		s.Warnings = append(s.Warnings, "node.yaml on "+strings.Join(edited, ", ")+" has changed settings or client rules that are not in force: run `holdfast config reload` there")
 	}
 }
 
