@@ -1,15 +1,21 @@
 package hostload
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"os/exec"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 func TestLoadCountsThePostmastersCPUs(t *testing.T) {
@@ -38,6 +44,36 @@ func TestLoadCountsThePostmastersCPUs(t *testing.T) {
 func TestNoPrimaryIsNotBusy(t *testing.T) {
 	if WatchBusyPrimary(t.TempDir())() {
 		t.Error("a directory without a server counts as a busy primary")
+	}
+}
+
+// A shell stands in for the postmaster, so that the test decides when its children run.
+func TestLoadIsSampledWhenTheGuardAsks(t *testing.T) {
+	const script = `ln -s /bin/sleep postgres; (exec -a "$0" ./postgres 60) &
+		read; for _ in $(seq "$1"); do (while kill -0 $PPID; do :; done) & done; wait`
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	await := func(condition func() bool) {
+		t.Helper()
+		if err := wait.Until(ctx, 5*time.Millisecond, condition); err != nil {
+			t.Fatal(err)
+		}
+	}
+	title, backends := "postgres: walsender "+pgname.RoleReplication+" b streaming 0/0", 8+2*cpuLimit
+	cmd := exec.CommandContext(ctx, "bash", "-c", script, title, fmt.Sprint(backends))
+	cmd.Dir, cmd.SysProcAttr = t.TempDir(), &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	calm, err := cmd.StdinPipe()
+	if err = errors.Join(err, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	await(func() bool { return slices.ContainsFunc(proc.InDataDir(cmd.Dir), proc.Process.IsChild) })
+	isBusy := WatchBusyPrimary(cmd.Dir)
+	_ = calm.Close()
+	await(func() bool { load, _ := loadOf(cmd.Dir, cmd.Process.Pid); return load.Runnable >= backends })
+	if !isBusy() {
+		t.Error("the load was not sampled when the guard asked")
 	}
 }
 
