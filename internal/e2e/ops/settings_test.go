@@ -68,6 +68,7 @@ func TestEditedRules(t *testing.T) {
 	expectOutput(t, a, 0, "Checks passed", "node", "--check")
 	pending := func(s api.Status) bool { return strings.Contains(strings.Join(s.Warnings, ""), "not in force") }
 	c.Await("a warning about the edit", pending)
+	expectOutput(t, a, 0, "A restart does not apply them", "restart", "--rolling", "--pending")
 	a.MustRun("config", "reload")
 	c.Await("the end of the warning", func(s api.Status) bool { return !pending(s) })
 }

@@ -23,7 +23,7 @@ func (s *Status) describeRules(answers []*Local) {
 	}
 }
 
-// ruleDifference names a rule that a standby lacks, or two with different methods that it has swapped.
+// ruleDifference names a rule that only one member has, or two with different methods that are swapped.
 func ruleDifference(primary, standby []string) string {
 	place := func(rules []string, rule string) int {
 		return slices.IndexFunc(rules, func(other string) bool { return slices.Equal(strings.Fields(rule), strings.Fields(other)) })
@@ -39,6 +39,11 @@ func ruleDifference(primary, standby []string) string {
 			}
 		}
 	}
+	for _, rule := range standby {
+		if place(primary, rule) < 0 {
+			return fmt.Sprintf("has the rule %q, which the primary lacks", withoutOptions(rule))
+		}
+	}
 	return ""
 }
 
@@ -50,15 +55,19 @@ func methodOf(rule string) string {
 
 // describeEdits warns of settings and rules that wait for a reload. A restart of Postgres does not apply them.
 func (s *Status) describeEdits(answers []*Local) {
-	var edited []string
 	for _, l := range answers {
 		if l != nil && l.PendingReload {
-			edited = append(edited, string(l.Node))
+			s.PendingReload = append(s.PendingReload, string(l.Node))
 		}
 	}
-	if len(edited) > 0 {
-		s.Warnings = append(s.Warnings, "node.yaml on "+strings.Join(edited, ", ")+" has changed settings or client rules that are not in force: run `holdfast config reload` there")
+	if len(s.PendingReload) > 0 {
+		s.Warnings = append(s.Warnings, s.ReloadAdvice())
 	}
+}
+
+// ReloadAdvice describes a PendingReload that is not empty.
+func (s Status) ReloadAdvice() string {
+	return "node.yaml on " + strings.Join(s.PendingReload, ", ") + " has changed settings or client rules that are not in force: run `holdfast config reload` there"
 }
 
 // withoutOptions cuts a rule before its first option, which may be a password.

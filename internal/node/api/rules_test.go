@@ -25,6 +25,7 @@ func TestOrderOfRules(t *testing.T) {
 	}{
 		{[]string{reject, all}, []string{all, reject}, true},
 		{[]string{all, reject}, []string{reject, app, all}, true},
+		{[]string{all}, []string{all, app}, true},
 		{[]string{reject, all, app}, []string{reject, app, all}, false},
 		{[]string{all, reject, all}, []string{all, reject, all}, false},
 	} {

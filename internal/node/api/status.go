@@ -188,6 +188,8 @@ type Status struct {
 	Archive  backup.Status    `json:"archive,omitzero"`
 	Backups  *backup.Overview `json:"backup_overview,omitempty"` // absent unless the primary answers
 	Warnings []string         `json:"warnings,omitempty"`        // risks in the configuration; the cluster may still be healthy
+
+	PendingReload []string `json:"pending_reload,omitempty"` // members; see Local
 }
 
 // Degraded says since when, and from where on, the primary has been confirming alone.

@@ -71,6 +71,9 @@ func (r RollingRestart) plan(ctx context.Context) (plan []api.MemberReply, err e
 	if err != nil {
 		return nil, fmt.Errorf("%w. Every member must be healthy or fenced: see `holdfast status`", err)
 	}
+	if len(s.PendingReload) > 0 {
+		r.say("Warning: %s. A restart does not apply them.", s.ReloadAdvice())
+	}
 	for _, role := range []api.Role{api.RoleReader, api.RoleStandby, api.RolePrimary} {
 		for _, m := range s.Members {
 			if m.Role != role {
