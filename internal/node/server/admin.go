@@ -11,7 +11,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/process"
-	"github.com/holdfast-db/holdfast/internal/node/transport"
 )
 
 // ListenAdmin serves routes on the admin socket until stop is called.
@@ -36,7 +35,7 @@ func ListenAdmin(p *process.Process, routes http.Handler) (stop func(), err erro
 	if err != nil {
 		return nil, fmt.Errorf("listen on the admin socket: %w", err)
 	}
-	s := &http.Server{Handler: routes, ReadHeaderTimeout: transport.FirstByteTimeout}
+	s := &http.Server{Handler: routes} // no timeout: only its owner can connect, and a busy host can hold a command up for seconds
 	p.Work.Go(func() { _ = s.Serve(l) })
 	return func() { _ = s.Close() }, nil
 }
