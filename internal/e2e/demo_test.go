@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -109,6 +111,12 @@ func TestDemo(t *testing.T) {
 		}
 	}
 	within("it says what to try", func() bool { text, _ := os.ReadFile(out); return strings.Contains(string(text), "holdfast switchover") })
+	pidFile, err := os.ReadFile(filepath.Join(dir, "a", "agent.pid"))
+	must(t, err)
+	agent, _ := strconv.Atoi(strings.TrimSpace(string(pidFile)))
+	if session, err := unix.Getsid(agent); session != agent {
+		t.Errorf("agent %d would starve the other programs of session %d (%v)", agent, session, err)
+	}
 
 	b.env = append(b.env, "HOLDFAST_CONFIG="+filepath.Join(dir, "etc/b/node.yaml"), "PGPASSFILE="+filepath.Join(dir, "pgpass"))
 	status := func() (s clusterStatus) {

@@ -42,7 +42,9 @@ func (c *child) start() error {
 	cmd := exec.CommandContext(context.Background(), c.o.Program, c.args...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.Env = log, log, "/", c.o.Environ
 	cmd.Env = append(cmd.Environ(), node.UnguardedEnv+"=yes")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes to the supervisor only
+	// Ctrl-C goes to the supervisor only. And where Linux shares out the CPUs by session, a raised
+	// agent would starve the other programs of this terminal.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", c.title, err)
 	}
