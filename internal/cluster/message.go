@@ -31,6 +31,8 @@ type Heartbeat struct {
 	Received     LSN         `json:"Received,omitempty"` // see Postgres
 	Replayed     LSN         `json:"Replayed,omitempty"`
 	CannotStart  string      `json:"CannotStart,omitempty"` // see Postgres
+	// OnlyAtStart: CannotStart does no harm while this member keeps running.
+	OnlyAtStart bool `json:"OnlyAtStart,omitempty"`
 	// SelfPromoted is the timeline that pg_promote() began here. Timeline and End then name its fork.
 	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
 	// KnowsSelfPromotion is false from agents that predate selfpromoted.go.

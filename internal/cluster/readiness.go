@@ -14,6 +14,12 @@ import (
 func (s State) FailoverObstacle(silent ...NodeID) string {
 	m := &machine{State: s}
 	m.discount(silent)
+	return cmp.Or(m.UrgentObstacle(), m.restartObstacle(true))
+}
+
+// UrgentObstacle is FailoverObstacle without the faults that matter only at a member's next start.
+func (s State) UrgentObstacle() string {
+	m := &machine{State: s}
 	primary, _ := m.cluster.Node(m.cluster.Primary.Node)
 	switch {
 	case !m.known:
@@ -33,7 +39,7 @@ func (s State) FailoverObstacle(silent ...NodeID) string {
 	case m.cluster.InS(m.cluster.Primary):
 		return "the new primary is not accepting writes yet"
 	}
-	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.linkObstacle(), m.commitObstacle(), m.restartObstacle())
+	return cmp.Or(m.raftObstacle(), m.standbyObstacle(), m.linkObstacle(), m.commitObstacle(), m.restartObstacle(false))
 }
 
 // discount forgets the heartbeats of the silent nodes, unless a blocked link explains their silence.
@@ -49,9 +55,9 @@ func (m *machine) discount(silent []NodeID) {
 
 // restartObstacle requires that every reachable member could start Postgres again: after a power
 // cut there would be nobody to elect, and after a failover the former primary would stay away.
-func (m *machine) restartObstacle() string {
+func (m *machine) restartObstacle(onlyAtStart bool) string {
 	for _, n := range m.cluster.Nodes {
-		if hb, ok := m.latest(n.ID); ok && hb.CannotStart != "" && !n.Leaving {
+		if hb, ok := m.latest(n.ID); ok && hb.CannotStart != "" && hb.OnlyAtStart == onlyAtStart && !n.Leaving {
 			return string(n.ID) + " could not restart: " + hb.CannotStart
 		}
 	}
@@ -59,11 +65,11 @@ func (m *machine) restartObstacle() string {
 }
 
 // cannotStart says why this member would not serve again after a restart.
-func (m *machine) cannotStart() string {
+func (m *machine) cannotStart() (why string, onlyAtStart bool) {
 	if m.pg.NoXIDs { // every primary begins with a commit, and a promoted standby would lack IDs too
-		return m.pg.WritesFail()
+		return m.pg.WritesFail(), false
 	}
-	return cmp.Or(m.agentFault, m.pg.CannotStart)
+	return cmp.Or(m.agentFault, m.pg.CannotStart), m.agentFault == "" && m.pg.CannotStart != ""
 }
 
 // Heartbeats returns the latest heartbeat of this node and of each peer that it hears.

@@ -28,13 +28,38 @@ func TestReplacedVoterCountsOnceRaftHasIt(t *testing.T) {
 	}
 }
 
-func TestSilentMemberDoesNotCount(t *testing.T) {
+func readyPrimary() *machine {
 	m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c"}})}
 	m.known, m.cluster = true, ClusterState{Primary: Member{"a", 1}, S: []Member{{"b", 2}, {"c", 3}}, K: 1, Nodes: []Node{{ID: "a", Voter: 1}, {ID: "b", Voter: 2}, {ID: "c", Voter: 3}}}
 	for i, s := range m.cluster.S {
 		p := m.peer(s.Node)
 		p.heard, p.hb = true, Heartbeat{Member: s, Voter: uint64(i + 2), VoterIndex: 7, Healthy: true, Disk: true, Qualified: true}
 	}
+	return m
+}
+
+func TestFaultAtNextStartIsNotUrgent(t *testing.T) {
+	for name, c := range map[string]struct {
+		add    func(*machine)
+		urgent bool
+	}{
+		"nothing else":           {func(*machine) {}, false},
+		"the same on a standby":  {func(m *machine) { m.peer("b").hb.CannotStart, m.peer("b").hb.OnlyAtStart = "typo", true }, false},
+		"an earlier release's":   {func(m *machine) { m.peer("b").hb.CannotStart = "unknown" }, true},
+		"an expired certificate": {func(m *machine) { m.agentFault = "expired" }, true},
+		"no transaction IDs":     {func(m *machine) { m.pg.NoXIDs = true }, true},
+		"a standby's problem":    {func(m *machine) { m.peer("b").hb.Problem = "invalid" }, true},
+	} {
+		m := readyPrimary()
+		m.pg.CannotStart = "typo"
+		if c.add(m); m.FailoverObstacle() == "" || (m.UrgentObstacle() != "") != c.urgent {
+			t.Errorf("%s: the obstacle is %q, and the urgent one %q", name, m.FailoverObstacle(), m.UrgentObstacle())
+		}
+	}
+}
+
+func TestSilentMemberDoesNotCount(t *testing.T) {
+	m := readyPrimary()
 	if m.FailoverObstacle("c") == "" {
 		t.Error("a failover is ready without c")
 	}

@@ -47,6 +47,9 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 	obstacle, v := s.FailoverObstacle(), s.View()
 	r.unready = alarm.Unready(board.Active())
 	verdict := obstacle
+	if obstacle != "" {
+		obstacle = s.UrgentObstacle() // the others raise warnings of their own
+	}
 	for _, m := range v.ClusterState.S { // these have alarms of their own
 		text := heard[m.Node].Unready
 		if m.Node == self {
