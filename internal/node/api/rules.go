@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 )
 
 // describeRules warns of a standby that would treat clients differently from the primary. It may
@@ -34,7 +36,7 @@ func ruleDifference(primary, standby []string) string {
 			return fmt.Sprintf("lacks the primary's rule %q", withoutOptions(rule))
 		}
 		for _, earlier := range primary[:place(primary, rule)] {
-			if methodOf(earlier) != methodOf(rule) && place(standby, earlier) > at {
+			if hba.Method(earlier) != hba.Method(rule) && place(standby, earlier) > at {
 				return fmt.Sprintf("has %q before %q, unlike the primary's", withoutOptions(rule), withoutOptions(earlier))
 			}
 		}
@@ -45,12 +47,6 @@ func ruleDifference(primary, standby []string) string {
 		}
 	}
 	return ""
-}
-
-func methodOf(rule string) string {
-	rule, _, _ = strings.Cut(rule, "#")
-	rule = withoutOptions(rule)
-	return rule[strings.LastIndex(rule, " ")+1:]
 }
 
 // describeEdits warns of settings and rules that wait for a reload. A restart of Postgres does not apply them.

@@ -25,6 +25,7 @@ func TestOrderOfRules(t *testing.T) {
 	}{
 		{[]string{reject, all}, []string{all, reject}, true},
 		{[]string{all, reject}, []string{reject, app, all}, true},
+		{[]string{`host "a#b" all all reject`, `host "a#b" app all md5`}, []string{`host "a#b" app all md5`, `host "a#b" all all reject`}, true},
 		{[]string{all}, []string{all, app}, true},
 		{[]string{reject, all, app}, []string{reject, app, all}, false},
 		{[]string{all, reject, all}, []string{all, reject, all}, false},

@@ -222,10 +222,19 @@ func field(f []string, n int) string {
 // their host. Through a proxy on that host, such a rule would admit anybody.
 func TrustsTCP(line string) bool {
 	f, _ := ruleFields(line)
-	if len(f) < 5 || f[0] == "local" {
-		return false
+	method := Method(line)
+	return field(f, 0) != "local" && (method == "trust" || method == "ident")
+}
+
+// Method returns the authentication method of a valid rule.
+func Method(line string) string {
+	f, _ := ruleFields(line)
+	if len(f) < 4 {
+		return ""
 	}
-	rest, _, _ := ruleAddress(f[3:])
-	method := strings.Trim(field(rest, 0), `"`)
-	return method == "trust" || method == "ident"
+	rest := f[3:]
+	if f[0] != "local" {
+		rest, _, _ = ruleAddress(rest)
+	}
+	return strings.Trim(field(rest, 0), `"`)
 }
