@@ -81,9 +81,10 @@ func New(en *pgenv.Env, config *pgconf.Config, ca *certs.CA, data *datadir.Direc
 
 const settingsInterval = 10 * time.Second
 
-// WatchSettings notices changes made outside holdfast, such as a package upgrade.
+// WatchSettings notices changes made outside holdfast, such as a package upgrade. It looks sooner at
+// first, because the agent may have started with other settings.
 func (sr *Manager) WatchSettings(ctx context.Context) {
-	for pulse.Sleep(ctx, settingsInterval) {
+	for pause := time.Second; pulse.Sleep(ctx, pause); pause = min(2*pause, settingsInterval) {
 		if _, unsaved := sr.config.Shared.Get(); unsaved {
 			sr.work.Add(worker.Task{Files: sr.saveClusterSettings})
 		}
