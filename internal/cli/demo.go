@@ -126,7 +126,7 @@ Things to try (the primary is %[6]s):
   kill -9 $(head -1 %[5]s/pg/postmaster.pid)
   # Crash the agent: it is restarted after two seconds.
   kill -9 $(cat %[5]s/agent.pid)
-  # Freeze the agent: a standby is promoted within 10 s. Undo with kill -CONT.
+  # Freeze the agent: a standby is promoted after about 10 s. Undo with kill -CONT.
   kill -STOP $(cat %[5]s/agent.pid)
   # Change the primary without data loss.
   holdfast switchover
