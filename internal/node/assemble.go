@@ -70,7 +70,6 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.reload = &reloader{Process: p, host: a.host, inst: a.inst, archive: a.archive}
-	a.reload.rules.Store(new(append([]string{}, a.Config.Postgres.HBA...)))
 	a.assembleOperations(progress)
 	a.store.CheckSystem = a.startup.CheckSystem
 	a.store.OpenVoter = func(voter uint64, fresh bool, founders []quorum.Voter) (*quorum.Node, error) {
@@ -95,7 +94,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
 	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
-		Certificates: a.host.certs.List, Collations: a.collations.Uses, OwnRules: a.reload.rules.Load, PendingReload: a.reload.pending.Load,
+		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingReload: a.reload.pending.Load,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 	})
 	a.reload.notify = a.status.Notifications

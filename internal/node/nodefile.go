@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -45,11 +44,11 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 			err = r.trySettings(ctx, r.config(), next)
 		}
 		if checked, checkedAt, invalid = text, time.Now(), nil; err != nil {
-			invalid = fmt.Errorf("%s would fail at the agent's next start: %w", filepath.Base(file), err)
+			invalid = fmt.Errorf("%s would fail at the next start: %w", filepath.Base(file), err)
 		}
 		r.inst.ReportNodeFile(invalid)
 		r.mu.Lock()
-		r.pending.Store(err == nil && !sameSettings(cmp.Or(r.last, r.Config), next))
+		r.pending.Store(err == nil && !sameSettings(r.configLocked(), next))
 		r.mu.Unlock()
 	}
 }

@@ -25,8 +25,7 @@ type reloader struct {
 	archive *archiveLink
 	notify  *status.Notifications
 
-	rules   atomic.Pointer[[]string] // postgres.hba in force; status does not wait for mu
-	pending atomic.Bool              // see api.Local.PendingReload
+	pending atomic.Bool // see api.Local.PendingReload
 
 	mu   sync.Mutex
 	last *config.Node
@@ -36,7 +35,32 @@ type reloader struct {
 func (r *reloader) config() *config.Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return cmp.Or(r.last, r.Config)
+	return r.configLocked()
+}
+
+func (r *reloader) configLocked() *config.Node {
+	c := *cmp.Or(r.last, r.Config)
+	if r.inst != nil {
+		c.Postgres.HBA = r.inst.OwnRules()
+	}
+	return &c
+}
+
+// applyHeldRules tries the rules that the instance has held back at the agent's start, and applies them.
+func (r *reloader) applyHeldRules(ctx context.Context) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := r.configLocked()
+	if r.last != nil || sameSettings(now, r.Config) {
+		return
+	}
+	err := r.trySettings(ctx, now, r.Config)
+	if err == nil {
+		_, err = r.inst.Renew(ctx, process.OwnSettings(r.Config))
+	}
+	if err != nil && ctx.Err() == nil {
+		r.Log.Error("cannot apply the client rules of node.yaml; keeping the previous ones", "error", err)
+	}
 }
 
 // reload applies the current node.yaml.
@@ -48,7 +72,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	}
 	next, err := r.Options.Reread(ctx)
 	if err == nil {
-		err = r.trySettings(ctx, cmp.Or(r.last, r.Config), next)
+		err = r.trySettings(ctx, r.configLocked(), next)
 	}
 	if err != nil {
 		return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
@@ -68,7 +92,6 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	out.Agent = c.Differs(next)
 	r.last = &c
 	r.pending.Store(false)
-	r.rules.Store(new(append([]string{}, c.Postgres.HBA...)))
 	r.notify.Configure(c.Notify)
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)

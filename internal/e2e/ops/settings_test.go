@@ -73,6 +73,34 @@ func TestEditedRules(t *testing.T) {
 	c.Await("the end of the warning", func(s api.Status) bool { return !pending(s) })
 }
 
+func TestAgentRestartsWithRefusedRule(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"},
+		InitFlags: []string{"--hba", "host all analyst all reject", "--hba", "host all all all scram-sha-256", "--hba", "local all all peer"}})
+	a := c.Node("a")
+	restartWith := func(from, to string) {
+		a.EditConfig(strings.NewReplacer(from, to).Replace)
+		a.StopAgent()
+		a.Start()
+	}
+	invalid := func(s api.Status) bool {
+		return strings.Contains(s.PrimaryAlarm("config-invalid"), "invalid LDAP port")
+	}
+	const method = "SELECT auth_method FROM pg_hba_file_rules WHERE user_name = '{analyst}'"
+	restartWith("analyst all reject", "analyst all ldap ldapserver=127.0.0.1 ldapbasedn=o=x ldapport=none")
+	c.Await("a warning, and writes", func(s api.Status) bool { return invalid(s) && s.Writes().Answer == api.Yes })
+	expectOutput(t, a, 1, "invalid LDAP port", "config", "reload")
+	a.MustRun("restart")
+	if got := a.Exec("postgres", method); got != "reject" {
+		t.Errorf("the method in force is %q", got)
+	}
+
+	restartWith("ldapport=none", "ldapport=1")
+	c.Await("the corrected rule", func(s api.Status) bool {
+		got, _ := a.Query("postgres", method)
+		return len(got) == 1 && got[0] == "ldap" && !invalid(s) && s.Writes().Answer == api.Yes
+	})
+}
+
 func TestConfigValidation(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})

@@ -120,6 +120,7 @@ func New(cfg Config) (*Instance, error) {
 		i.access.WriteClosed()
 		_ = os.Remove(i.env.ListenConfPath())
 	}
+	i.access.HoldUntriedRules()
 	if i.postmaster.Current() != nil && i.config.KeepsWAL() { // the previous agent died just before stopping the server
 		if err := i.config.EditPermit(func(p *pgconf.Permit) { p.KeepWAL = false }); err != nil {
 			i.env.Log.Warn("cannot reset wal_keep_size", "error", err)

@@ -77,6 +77,7 @@ func (i *Instance) ConfigFiles(ctx context.Context) map[string][]byte {
 	return i.checker.ConfigFiles(ctx)
 }
 func (i *Instance) ReportNodeFile(err error) { i.checker.ReportNodeFile(err) }
+func (i *Instance) OwnRules() []string       { return i.config.NodeConfig().HBA }
 func (i *Instance) TrustsLocalTCP() bool     { return i.config.TrustsLocalTCP() }
 func (i *Instance) Rejects(from net.IP) bool { return i.config.Rejects(from) }
 

@@ -47,7 +47,6 @@ type Sources struct {
 
 	Certificates      func() []api.Certificate
 	Collations        func() []collation.Use
-	OwnRules          func() *[]string // postgres.hba in force
 	PendingReload     func() bool
 	Flushing          func() bool   // a restartpoint for a major upgrade is running
 	RecoveryAbandoned func() string // why the last recovery was rolled back
@@ -89,7 +88,7 @@ func (r *Reporter) Local() api.Local {
 		r.Notifications.describe(&l)
 	}
 	if r.inst != nil {
-		l.OwnRules, l.PendingReload = r.sources.OwnRules(), r.sources.PendingReload()
+		l.OwnRules, l.PendingReload = new(append([]string{}, r.inst.OwnRules()...)), r.sources.PendingReload()
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()

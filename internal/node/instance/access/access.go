@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
@@ -180,7 +182,7 @@ func (ac *Access) CheckRules(ctx context.Context, c *pgx.Conn, s *postmaster.Ser
 		return !have.good, nil
 	}
 	var good bool
-	if err := c.QueryRow(ctx, "SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE error IS NOT NULL)").Scan(&good); err != nil {
+	if err := c.QueryRow(ctx, "SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE error IS NOT NULL OR type IS NULL)").Scan(&good); err != nil {
 		return false, err
 	}
 	ac.mu.Lock()
@@ -206,6 +208,21 @@ func (ac *Access) Load() {
 	ac.mu.Lock()
 	defer ac.mu.Unlock()
 	ac.mode = ac.storedMode()
+}
+
+// HoldUntriedRules keeps the rules that the previous agent process left, if node.yaml has a new one that
+// only a server can judge. A running Postgres would keep them too if it refused that one.
+func (ac *Access) HoldUntriedRules() {
+	text, _ := os.ReadFile(ac.HBAPath())
+	shared, _ := ac.config.Shared.Get()
+	mode, own := ac.CurrentMode(), ac.config.NodeConfig()
+	rest, ok := strings.CutPrefix(string(text), pgconf.HBAText(mode, shared.HBA, false))
+	left := strings.FieldsFunc(rest, func(r rune) bool { return r == '\n' })
+	untried := func(rule string) bool { return hba.NeedsServer(rule) && !slices.Contains(left, rule) }
+	if ok && mode != pgconf.AccessClosed && slices.ContainsFunc(own.HBA, untried) && len(pgconf.CheckHBA(left)) == 0 {
+		own.HBA = left
+		ac.config.SetUserConfig(own)
+	}
 }
 
 // RefreshRules rewrites pg_hba.conf if the user's rules changed. It does not reload the

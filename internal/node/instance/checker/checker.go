@@ -257,7 +257,7 @@ func (ck *Checker) checkWaldump(ctx context.Context) error {
 // rejectedRule returns the first error that a running server finds in its pg_hba.conf.
 func (ck *Checker) rejectedRule(ctx context.Context) error {
 	var text string
-	if !ck.query(ctx, "SELECT 'line ' || line_number || ': ' || error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1", nil, &text) {
+	if !ck.query(ctx, "SELECT 'line ' || line_number || ': ' || coalesce(error, 'invalid rule') FROM pg_hba_file_rules WHERE error IS NOT NULL OR type IS NULL LIMIT 1", nil, &text) {
 		return nil
 	}
 	return fmt.Errorf("%s, %s: correct postgres.hba and run `holdfast config reload`", ck.HBAPath(), text)
