@@ -12,14 +12,13 @@ import (
 // now, or why a member could not restart, or returns "". It judges from the latest heartbeats, and no election depends on it.
 // The silent nodes have just failed to confirm their last heartbeats.
 func (s State) FailoverObstacle(silent ...NodeID) string {
-	m := &machine{State: s}
-	m.discount(silent)
-	return cmp.Or(m.UrgentObstacle(), m.restartObstacle(true))
+	return cmp.Or(s.UrgentObstacle(silent...), (&machine{State: s}).restartObstacle(true))
 }
 
 // UrgentObstacle is FailoverObstacle without the faults that matter only at a member's next start.
-func (s State) UrgentObstacle() string {
+func (s State) UrgentObstacle(silent ...NodeID) string {
 	m := &machine{State: s}
+	m.discount(silent)
 	primary, _ := m.cluster.Node(m.cluster.Primary.Node)
 	switch {
 	case !m.known:

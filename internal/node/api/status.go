@@ -177,6 +177,8 @@ type Status struct {
 
 	FailoverReady  bool   `json:"failover_ready"`                  // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"` // why not
+	// OnlyRestartFails: FailoverReady is false, but only for a fault that matters at a member's next start.
+	OnlyRestartFails bool `json:"-"`
 
 	ExpectedFailover *FailoverTime `json:"expected_failover,omitempty"`    // absent without a reachable synchronous standby
 	CommitDelay      float64       `json:"commit_delay_seconds,omitempty"` // see replay.throttle_commits

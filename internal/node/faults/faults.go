@@ -284,6 +284,7 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 
 // unhealthy says why the uptime service must not be called.
 func unhealthy(s api.Status, excused notify.Verdicts) string {
+	s.FailoverReady = s.FailoverReady || s.OnlyRestartFails // that is a warning, and a missing ping wakes somebody
 	writes, restore, failover := s.Writes(), s.Restore(), s.Failover()
 	if s.Archive.URL == "" && s.Archive.Command { // all that holdfast can know is that it succeeds
 		restore.Why = s.PrimaryAlarm("archive-command-failing")

@@ -176,8 +176,8 @@ func pageMetrics(_ *Reporter, l api.Local, m metrics) {
 }
 
 func readinessMetrics(r *Reporter, l api.Local, m metrics) {
-	ready, _ := r.readiness.verdict()
-	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", ready)
+	obstacle, _ := r.readiness.verdict()
+	m.flag("failover_ready", "1 if writes would resume automatically after the loss of the primary; `holdfast status` gives the reason for 0.", obstacle == "")
 	if l.Replay == nil {
 		return
 	}

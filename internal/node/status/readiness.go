@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -44,12 +45,9 @@ func (r *Reporter) CommitsBlocked() bool { return r.readiness.blocked.Load() }
 
 // update runs at every tick of the event loop.
 func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
-	obstacle, v := s.FailoverObstacle(), s.View()
+	obstacle, v := s.UrgentObstacle(), s.View() // the others raise warnings of their own
 	r.unready = alarm.Unready(board.Active())
 	verdict := obstacle
-	if obstacle != "" {
-		obstacle = s.UrgentObstacle() // the others raise warnings of their own
-	}
 	for _, m := range v.ClusterState.S { // these have alarms of their own
 		text := heard[m.Node].Unready
 		if m.Node == self {
@@ -93,16 +91,15 @@ func (r *readiness) contradicted(roster cluster.Membership, answers []*api.Local
 	return nodes
 }
 
-// verdict does not count on the silent members.
-func (r *readiness) verdict(silent ...cluster.NodeID) (ready bool, reason string) {
-	p := r.obstacle.Load()
+// verdict says why a failover is not ready, or returns "". It does not count on the silent members.
+// urgent leaves out the faults that matter only at a member's next start.
+func (r *readiness) verdict(silent ...cluster.NodeID) (reason, urgent string) {
+	p, basis := r.obstacle.Load(), r.basis.Load()
 	if p == nil {
-		return false, "the agent is starting"
+		const starting = "the agent is starting"
+		return starting, starting
 	}
-	if reason = *p; reason == "" && len(silent) > 0 {
-		reason = r.basis.Load().FailoverObstacle(silent...)
-	}
-	return reason == "", reason
+	return cmp.Or(*p, basis.FailoverObstacle(silent...)), cmp.Or(*p, basis.UrgentObstacle(silent...))
 }
 
 // hasStandbys reports whether the cluster is meant to fail over at all.

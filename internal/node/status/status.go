@@ -122,7 +122,8 @@ func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*ap
 	roster, answers, errs := r.ask(ctx, req)
 	s := api.Assemble(r.proc.Config.Cluster, r.proc.Config.Node, api.MembersOf(roster), answers, errs)
 	r.obs.LearnPlans(s.Planned)
-	s.FailoverReady, s.FailoverReason = r.readiness.verdict(r.readiness.contradicted(roster, answers)...)
+	reason, urgent := r.readiness.verdict(r.readiness.contradicted(roster, answers)...)
+	s.FailoverReady, s.FailoverReason = urgent == "", urgent
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
 		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
 			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
@@ -130,6 +131,9 @@ func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*ap
 		if text := alarm.Unready(m.Alarms); text != "" && s.FailoverReady && m.InS { // its next heartbeat will say so too
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
+	}
+	if s.FailoverReady && reason != "" {
+		s.FailoverReady, s.FailoverReason, s.OnlyRestartFails = false, reason, true
 	}
 	if !s.Known && r.store.Logged().Stopped() {
 		s.RecallStop(time.Since(r.proc.Started))
