@@ -73,6 +73,8 @@ type saved struct {
 	Told     []Record  `json:"told"`
 	Failures []Failure `json:"failures"`
 	Since    time.Time `json:"since,omitzero"` // see Notifier.Since
+
+	Receivers []Receiver `json:"receivers,omitempty"`
 }
 
 // New returns a notifier that has not started. Without its file, it may repeat a message.
@@ -93,6 +95,7 @@ func New(o Options, s Settings) *Notifier {
 			n.failures[f.Receiver] = f
 		}
 		n.tracker.learned = false
+		n.tracker.inherit(x.Receivers, s.Receivers())
 		n.settings, n.since = s, x.Since // it was notifying before this start
 	}
 	n.Configure(s)
@@ -114,6 +117,7 @@ func (n *Notifier) Configure(s Settings) {
 		n.since = time.Now()
 		signal(n.changed)
 	}
+	n.tracker.inherit(n.settings.Receivers(), s.Receivers())
 	n.settings, n.tracker.repeat = s, s.repeat()
 	maps.DeleteFunc(n.failures, func(to Receiver, _ Failure) bool { return !slices.Contains(s.Receivers(), to) })
 	maps.DeleteFunc(n.tracker.dueSince, func(k recordKey, _ time.Time) bool { return !slices.Contains(s.Receivers(), k.to) })
@@ -251,7 +255,7 @@ func (n *Notifier) save(ctx context.Context) {
 		case <-n.changed:
 		}
 		r := n.Report()
-		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures, n.Since()}) // plain fields cannot fail
+		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures, n.Since(), r.Receivers}) // plain fields cannot fail
 		if err := atomicfile.Write(n.File, text, 0o600); err != nil {
 			n.Log.Warn("cannot save which notifications were sent", "error", err)
 		}

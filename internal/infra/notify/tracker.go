@@ -173,6 +173,20 @@ func (t *tracker) merge(now time.Time, records []Record) {
 	}
 }
 
+// inherit spares a receiver what is over, if the one that it replaces was told of that.
+func (t *tracker) inherit(before, after []Receiver) {
+	for _, r := range slices.Collect(maps.Values(t.told)) {
+		i := slices.IndexFunc(after, func(to Receiver) bool { return to.Channel == r.To.Channel })
+		if i < 0 || r.Firing || r.To.Channel == ByPing || !slices.Contains(before, r.To) {
+			continue
+		}
+		r.To = after[i]
+		if k := (recordKey{r.To, r.Fault.Key}); t.told[k].ID == "" {
+			t.told[k], t.learned = r, true
+		}
+	}
+}
+
 // observe takes an observation, and returns how many faults were given up without being told.
 func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (dropped int) {
 	elapsed := now.Sub(t.now)

@@ -351,3 +351,13 @@ func TestAnotherCauseIsToldAFewTimes(t *testing.T) {
 		w.want(t, 2*time.Minute, map[bool]string{true: "disk firing again"}[i < maxChanges])
 	}
 }
+
+func TestReplacedReceiverHearsOnlyWhatLasts(t *testing.T) {
+	w := sickWorld("disk", "event")
+	w.want(t, 2*Interval, "event event, disk firing")
+	next := Receiver{ByWebhook, "next"}
+	w.hosts[0].inherit([]Receiver{hook}, []Receiver{next})
+	if got := w.hosts[0].due(next); len(got) != 1 || got[0].Key != "disk" {
+		t.Errorf("got %+v", got)
+	}
+}
