@@ -41,6 +41,7 @@ func (n *Node) CheckNotifyFiles() error { return n.At("", notifyError(n.Notify.C
 var (
 	// secretKey also matches typing mistakes, since those are what an error quotes.
 	secretKey   = regexp.MustCompile(`(?i)^[\s"'-]*(web.?ho\w*|ping)\b|\bpass(word|wd)?["']?\s*[:=]`)
+	ruleSecret  = regexp.MustCompile(`(?i)\b(?:ldap|radius)\w*(?:pas|pw|secr)\w*\s*=\s*(?:\\?"([^"\\]*)|([^\s"']+))`)
 	sectionKey  = regexp.MustCompile(`^["']?\w`)
 	notifyKey   = regexp.MustCompile(`(?i)^\W*notif`)
 	notifyValue = regexp.MustCompile(`[^\s\pZ"'\[\]{},]*\w/[^\s"'\[\]{},]{4,}`)
@@ -48,7 +49,7 @@ var (
 	keyAndValue = regexp.MustCompile(`^(.*?\bpass\w*\W?\s*[:=]?|[\s"'-]*[\w-]+["']?\s*[:=]?)\s*(.*)`)
 )
 
-// hideSecrets replaces the URLs and passwords of notifications in the lines that errors quote.
+// hideSecrets replaces the URLs and passwords of notifications and client rules in the lines that errors quote.
 func (src *source) hideSecrets() {
 	inSection := false
 	for i, line := range src.lines {
@@ -68,6 +69,9 @@ func (src *source) hideSecrets() {
 					}
 				}
 			}
+		}
+		for _, m := range ruleSecret.FindAllStringSubmatch(line, -1) {
+			found = append(found, m[1]+m[2])
 		}
 		for _, secret := range found {
 			if len(secret) >= 4 && secret[0] != '/' {

@@ -127,7 +127,8 @@ func Merge(base, override map[string]string) map[string]string {
 	return out
 }
 
-var ruleSecret = regexp.MustCompile(`(ldapbindpasswd|radiussecrets)=` + ruleField.String())
+// ruleSecret also matches misspelled options, since those are what an error quotes.
+var ruleSecret = regexp.MustCompile(`(?i)((?:pas|pw|secr)\w*)\s*=\s*` + ruleField.String())
 
 // Redact hides the passwords in a rule.
 func Redact(rule string) string { return ruleSecret.ReplaceAllString(rule, "$1=***") }

@@ -174,6 +174,8 @@ func checkMethod(kind string, f []string, here bool) (why, fix string) {
 		}
 		name, _, ok := strings.Cut(strings.Trim(o, `"`), "=")
 		switch {
+		case !ok && o != f[1]: // it may be a part of a password
+			return "an option is followed by a word without =", "write name=value, and put a value with spaces in double quotes"
 		case !ok:
 			return fmt.Sprintf("%q is not an option", o), "only name=value options may follow the method"
 		case !slices.Contains(options, name):

@@ -3,6 +3,7 @@ package reconfig
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -35,7 +36,11 @@ func (sr *Manager) TrySettings(ctx context.Context, next cluster.Settings) (prob
 
 // TryNodeConfig says why Postgres would not start with next from node.yaml, or returns nil.
 func (sr *Manager) TryNodeConfig(ctx context.Context, next pgconf.Own) error {
-	if all := append(pgconf.CheckSettings(next.Settings, sr.Reader), pgconf.CheckHBA(next.HBA)...); len(all) > 0 {
+	if all := pgconf.CheckSettings(next.Settings, sr.Reader); len(all) > 0 {
+		return errors.New(all[0].String())
+	}
+	if all := pgconf.CheckHBA(next.HBA); len(all) > 0 { // a password can be anywhere in a malformed rule
+		all[0].Name = fmt.Sprintf("rule %d", slices.Index(next.HBA, all[0].Name)+1)
 		return errors.New(pgsettings.Redact(all[0].String()))
 	}
 	problems, err := sr.tryStart(ctx, next.With(sr.ClusterSettings()))
