@@ -65,13 +65,17 @@ func (m *machine) startHand(c Command) {
 	m.emit(Shutdown{ID: id, Within: t.BackupStop})
 }
 
-func (m *machine) bestTarget() NodeID {
+// bestTarget prefers a standby that could restart.
+func (m *machine) bestTarget() (best NodeID) {
 	for _, s := range m.cluster.S {
-		if m.unfit(s.Node) == "" {
-			return s.Node
+		if m.unfit(s.Node) != "" {
+			continue
+		}
+		if best = s.Node; m.peer(best).hb.CannotStart == "" {
+			break
 		}
 	}
-	return ""
+	return best
 }
 
 // unfit says why a node cannot take over now; empty if it can.
@@ -103,6 +107,9 @@ func (m *machine) unfit(id NodeID) string {
 	}
 	if id == "" {
 		return m.noTarget()
+	}
+	if id == m.cfg.Self {
+		return string(id) + " is already the primary"
 	}
 	if m.cluster.SameZoneSpare(id) {
 		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
