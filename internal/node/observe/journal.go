@@ -102,6 +102,9 @@ func (j *journal) recordView(before, after cluster.View, now time.Time) {
 		}
 		j.count++
 	}
+	if r.Primary.Node != old.Primary.Node { // the new primary has announced nothing
+		j.handoverAt = time.Time{}
+	}
 	f := j.last()
 	if f == nil || f.Epoch != r.Epoch || j.count == 0 { // an earlier process's record stays as it is
 		return

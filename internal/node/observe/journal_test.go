@@ -108,3 +108,17 @@ func TestReleasedJournal(t *testing.T) {
 		}
 	})
 }
+
+func TestCrashAfterASwitchoverIsNotPlanned(t *testing.T) {
+	view := func(epoch, named cluster.Epoch, primary cluster.NodeID) cluster.View {
+		return cluster.View{Known: true, ClusterState: cluster.ClusterState{Epoch: epoch, Named: named, Primary: cluster.Member{Node: primary}}}
+	}
+	views, now := []cluster.View{view(1, 1, "a"), view(2, 1, "a"), view(2, 2, "b"), view(3, 2, "b")}, time.Now()
+	j := journal{handoverAt: now}
+	for i, after := range views[1:] {
+		j.recordView(views[i], after, now)
+	}
+	if !j.failovers[0].Planned || j.failovers[1].Planned {
+		t.Errorf("%+v", j.failovers)
+	}
+}
