@@ -135,6 +135,12 @@ func renderSettingsChange(q api.SettingsRequest, r api.SettingsReply) string {
 	for _, rule := range q.Change.RemoveHBA {
 		text += "  - " + pgsettings.Redact(rule) + "\n"
 	}
+	if n := slices.IndexFunc(r.HBA, func(rule string) bool { return slices.Contains(q.Change.AddHBA, rule) }); n > 0 {
+		text += "The first match wins, and these rules come before. To go ahead of them, repeat the command with --first:\n"
+		for _, rule := range r.HBA[:n] {
+			text += "    " + pgsettings.Redact(rule) + "\n"
+		}
+	}
 	return text
 }
 

@@ -137,7 +137,7 @@ var table = map[string]Rule{
 	"commits-in-doubt": warning("Commits are missing if a disk was restored from an image.", "If one was, follow docs/cluster/images.md. Then run `holdfast acknowledge commits-in-doubt`.").aboutData(),
 	"data-set-aside":   critical("This member has commits that the cluster lacks. They are in the directory that the text names.", "Copy out what you need, then remove that directory.").aboutData(),
 
-	"start-failed":     warning(oneCopyLess, "Fix the error in the text. The agent retries.").causedBy("disk", "config-invalid", "data-directory"),
+	"start-failed":     warning(oneCopyLess, "Fix the error in the text. If you edit node.yaml, run `holdfast config reload`. The agent retries.").causedBy("disk", "config-invalid", "data-directory"),
 	"config-invalid":   warning("Postgres or its agent would not come back from a restart.", "Correct the configuration before the next restart or reboot.").causedBy("disk", "data-directory"),
 	"reload-rejected":  warning("Changed settings or client rules are not in force.", "Look at the error column of pg_file_settings and pg_hba_file_rules.").causedBy("config-invalid"),
 	"limits-inherited": warning("The next restart lowers a limit.", "Keep the value with `holdfast config set`, or run `holdfast restart`."),

@@ -115,7 +115,7 @@ func (s Spec) NodeYAML(self Node) []byte {
 	p("# Node %s of cluster %s. See docs/reference/configuration.md for all keys.", self.Name, s.Name)
 	p("cluster: %s\nnode: %s", s.Name, self.Name)
 	p("state: %s\nrun: %s\nidentity: %s", self.State, self.Run, self.Etc)
-	p("\n# Each commit waits for k standbys. With no standby left, mode \"preferred\" degrades to\n# asynchronous replication and \"required\" blocks commits.")
+	p("\n# Each commit waits for k standbys. With no standby left, mode \"preferred\" degrades to\n# asynchronous replication and \"required\" blocks commits.\n# Both are read only at bootstrap. Change them later with `holdfast cluster set`.")
 	p("profile: %s\nmode: %s\nk: %d", s.Profile, s.Mode, s.K)
 	if s.CrossZone != nil {
 		p("cross_zone: %t", *s.CrossZone)
