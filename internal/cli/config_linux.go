@@ -35,6 +35,9 @@ func newConfigReloadCmd(env Env) *cobra.Command {
 			if len(r.Postgres) > 0 {
 				fmt.Fprintf(env.Stdout, "Pending a PostgreSQL restart: %s.\nRun `holdfast restart --rolling --pending`.\n", strings.Join(r.Postgres, ", "))
 			}
+			if len(r.Ignored) > 0 {
+				fmt.Fprintf(env.Stdout, "Not applied: %s. After the bootstrap, change that with `holdfast cluster set`.\n", strings.Join(r.Ignored, ", "))
+			}
 			if len(r.Agent) > 0 {
 				fmt.Fprintf(env.Stdout, "Pending an agent restart: %s.\n", strings.Join(r.Agent, ", "))
 			}

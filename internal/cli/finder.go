@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
@@ -25,12 +27,15 @@ func (f *finder) flags(cmd *cobra.Command) {
 
 // where is the admin socket to ask.
 func (f *finder) where(env Env) (string, error) {
-	if f.config != "" || env.Getenv("HOLDFAST_CONFIG") != "" {
-		c, err := loadNode(env, f.config)
-		if err != nil {
-			return "", err
+	if file := cmp.Or(f.config, env.Getenv("HOLDFAST_CONFIG")); file != "" {
+		c, err := loadNode(env, file)
+		if err == nil {
+			return api.AdminSocket(c.Run), nil
 		}
-		return api.AdminSocket(c.Run), nil
+		if run := config.RunDirOf(file); run != "" && agentRuns(context.Background(), &config.Node{Run: run}) { // it reports the error itself
+			return api.AdminSocket(run), nil
+		}
+		return "", err
 	}
 	found, err := filepath.Glob("/run/holdfast/*/admin.sock")
 	switch {

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -16,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
+	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
@@ -65,7 +67,11 @@ func newNodeBackupCmd(env Env) *cobra.Command {
 func stopOptions(ctx context.Context, env Env, file string) (process.Options, error) {
 	c, err := loadNode(env, file)
 	if err != nil {
-		return process.Options{}, err
+		if c = maintenance.ConfigInForce(ctx, cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))); c == nil {
+			return process.Options{}, err
+		}
+		fmt.Fprintf(env.Stderr, "Warning: the agent will not start again until you correct %v\n", err)
+		err = nil
 	}
 	o := process.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}
 	o.Reread = func(context.Context) (*config.Node, error) { return loadNode(env, file) }

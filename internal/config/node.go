@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/goccy/go-yaml"
+
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
@@ -136,6 +138,24 @@ func ParseNode(file string, data []byte) (*Node, error) {
 		n.Archive.setDefaults()
 	}
 	return &n, nil
+}
+
+var runLine = regexp.MustCompile(`(?m)^["']?run["']?[ \t]*:.*`)
+
+// RunDirOf returns the value of run in a node.yaml that may have errors in other lines, or "".
+func RunDirOf(file string) string {
+	data, _ := ReadFile(file)
+	text, _ := fileText(file, data)
+	var n Node
+	if _, err := decodeFile(file, []byte(runLine.FindString(text)), &n, ""); err != nil || !filepath.IsAbs(n.Run) {
+		return ""
+	}
+	return n.Run
+}
+
+// Text returns a node.yaml that means the same as n.
+func (n *Node) Text() ([]byte, error) {
+	return yaml.MarshalWithOptions(n, yaml.JSON(), yaml.OmitZero()) // JSON quotes every string
 }
 
 // yamlOnlyNumber matches the notations that PostgreSQL lacks: 10_000, 0o600, 0b11.

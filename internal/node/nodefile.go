@@ -48,7 +48,7 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		}
 		r.inst.ReportNodeFile(invalid)
 		r.mu.Lock()
-		r.pending.Store(err == nil && !sameSettings(r.configLocked(), next))
+		r.pending.Store(err == nil && len(r.configLocked().Differs(r.reloaded(next))) > 0)
 		r.mu.Unlock()
 	}
 }

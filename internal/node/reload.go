@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
@@ -85,19 +88,38 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 	if err := r.host.reload(next); err != nil {
 		return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
 	}
-	c := *r.Config
-	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
-	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
-	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
-	out.Agent = c.Differs(next)
-	r.last = &c
+	c := r.reloaded(next)
+	for _, key := range c.Differs(next) {
+		if slices.Contains([]string{"mode", "k", "cross_zone"}, key) {
+			out.Ignored = append(out.Ignored, key)
+		} else {
+			out.Agent = append(out.Agent, key)
+		}
+	}
+	r.last = c
 	r.pending.Store(false)
 	r.notify.Configure(c.Notify)
 	if r.inst != nil {
 		r.archive.backups.Configure(c.Archive)
 		r.archive.pages.configure(c.PageCheck)
-		out.Postgres, err = r.inst.Renew(ctx, process.OwnSettings(&c))
+		out.Postgres, err = r.inst.Renew(ctx, process.OwnSettings(c))
 	}
 	r.Log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
 	return out, err
+}
+
+// reloaded returns the configuration that a reload of next puts in force.
+func (r *reloader) reloaded(next *config.Node) *config.Node {
+	c := *r.Config
+	c.Postgres.TLS, c.Hooks, c.Notify = next.Postgres.TLS, next.Hooks, next.Notify
+	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
+	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
+	return &c
+}
+
+func (r *reloader) serveConfig(w http.ResponseWriter, _ *http.Request) {
+	c := r.config()
+	c.Notify, c.Postgres.HBA = notify.Settings{}, nil
+	text, _ := c.Text() // the client refuses an empty text
+	_, _ = w.Write(text)
 }

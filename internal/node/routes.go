@@ -72,6 +72,7 @@ func (a *agent) adminRoutes() http.Handler {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
+	mux.HandleFunc("GET "+api.PathConfig, a.reload.serveConfig)
 	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), commands.AnswerTimeout)
 		defer cancel()

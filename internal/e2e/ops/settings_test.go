@@ -2,9 +2,12 @@ package ops
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -66,11 +69,52 @@ func TestEditedRules(t *testing.T) {
 	expectOutput(t, a, 4, "invalid LDAP port", "node", "--check")
 	a.EditConfig(strings.NewReplacer("ldapport=none", "ldapport=1").Replace)
 	expectOutput(t, a, 0, "Checks passed", "node", "--check")
+	a.MustRun("config", "set", "--hba", "host all app all md5")
+	expectOutput(t, a, 0, "with --first:\n    host all app all md5", "config", "set", "--hba", "host all app all reject")
 	pending := func(s api.Status) bool { return strings.Contains(strings.Join(s.Warnings, ""), "not in force") }
 	c.Await("a warning about the edit", pending)
 	expectOutput(t, a, 0, "A restart does not apply them", "restart", "--rolling", "--pending")
 	a.MustRun("config", "reload")
 	c.Await("the end of the warning", func(s api.Status) bool { return !pending(s) })
+
+	a.EditConfig(strings.NewReplacer("mode: preferred", "mode: preferred\nreplay: {max_delay: 7s}").Replace)
+	c.Await("a warning about another section", pending)
+	a.MustRun("config", "reload")
+
+	last := "ldapport=1"
+	for _, x := range []struct{ typo, want string }{
+		{"ldapbindpassword=S3cret", "no option"}, {"ldapbindpasswd=my S3cret", "without ="}, {`ldapbindpasswd=S3cret" x: [`, "(hidden)"},
+	} {
+		a.EditConfig(strings.NewReplacer(last, x.typo).Replace)
+		c.Await(x.want, func(s api.Status) bool { return strings.Contains(s.PrimaryAlarm("config-invalid"), x.want) })
+		if last = x.typo; strings.Contains(fileText(t, a.LogFile())+a.Run("status").Stdout, "S3cret") {
+			t.Fatalf("%s: the log or status has the password", x.typo)
+		}
+	}
+}
+
+func TestTypoInNodeFile(t *testing.T) {
+	var pings atomic.Int64
+	uptime := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { pings.Add(1) }))
+	defer uptime.Close()
+	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--archive", "file://" + t.TempDir()}})
+	a, b := c.Node("a"), c.Node("b")
+	a.EditConfig(strings.NewReplacer("mode: preferred", "mode: required\nnotify: {ping: '"+uptime.URL+"'}").Replace)
+	expectOutput(t, a, 0, "Not applied: mode.", "config", "reload")
+	expectOutput(t, a, 4, "already the primary", "switchover", "a")
+	for _, n := range []*clustertest.Node{b, a} {
+		n.EditConfig(func(text string) string { return text + "typo: [\n" })
+		c.Await("the typo", func(s api.Status) bool {
+			return !s.FailoverReady && strings.HasPrefix(s.FailoverReason, n.Name+" could not restart")
+		})
+	}
+	before := pings.Load()
+	c.Await("a ping", func(api.Status) bool { a.Run("notify", "test"); return pings.Load() > before+1 })
+	expectOutput(t, a, 1, "node.yaml", "config", "reload")
+	if out := expectOutput(t, a, 0, "Switched over to c", "node", "stop"); !strings.Contains(out, "will not start again") {
+		t.Error("node stop did not warn")
+	}
+	expectOutput(t, a, 1, "node.yaml", "status")
 }
 
 func TestAgentRestartsWithRefusedRule(t *testing.T) {

@@ -28,7 +28,11 @@ type Reply struct {
 type Reload struct {
 	Postgres []string `json:"postgres,omitempty"` // settings that wait for a restart of Postgres
 	Agent    []string `json:"agent,omitempty"`    // keys that wait for one of the agent
+	Ignored  []string `json:"ignored,omitempty"`  // changed keys that are read only at bootstrap
 }
+
+// PathConfig is the admin socket's path for the node.yaml that is in force, without its notify section and client rules.
+const PathConfig = "/config"
 
 // PathCluster is the admin socket's path for a ClusterRequest. The response is a Reply.
 const PathCluster = "/cluster"

@@ -49,7 +49,7 @@ func ruleDifference(primary, standby []string) string {
 	return ""
 }
 
-// describeEdits warns of settings and rules that wait for a reload. A restart of Postgres does not apply them.
+// describeEdits warns of edits that wait for a reload. A restart of Postgres does not apply them.
 func (s *Status) describeEdits(answers []*Local) {
 	for _, l := range answers {
 		if l != nil && l.PendingReload {
@@ -63,7 +63,7 @@ func (s *Status) describeEdits(answers []*Local) {
 
 // ReloadAdvice describes a PendingReload that is not empty.
 func (s Status) ReloadAdvice() string {
-	return "node.yaml on " + strings.Join(s.PendingReload, ", ") + " has changed settings or client rules that are not in force: run `holdfast config reload` there"
+	return "node.yaml on " + strings.Join(s.PendingReload, ", ") + " has changes that are not in force: run `holdfast config reload` there"
 }
 
 // withoutOptions cuts a rule before its first option, which may be a password.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -166,38 +165,4 @@ func drain(ctx context.Context, agent admin.Client) (last api.Status) {
 		return nil
 	})
 	return last
-}
-
-// openAgent returns a pidfd of the process that listens on socket.
-func openAgent(ctx context.Context, socket string) (int, error) {
-	conn, err := (&net.Dialer{}).DialUnix(ctx, "unix", nil, &net.UnixAddr{Net: "unix", Name: socket})
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = conn.Close() }()
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	var peer *unix.Ucred
-	controlErr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
-	if err := errors.Join(controlErr, err); err != nil {
-		return 0, err
-	}
-	return unix.PidfdOpen(int(peer.Pid), 0)
-}
-
-// terminate sends SIGTERM, then SIGKILL, and waits for the process to exit.
-func terminate(pidfd int) error {
-	for _, signal := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
-		if err := unix.PidfdSendSignal(pidfd, signal, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
-			return err
-		}
-		for deadline := time.Now().Add(agentExitWithin / 2); time.Now().Before(deadline); {
-			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 100); n > 0 {
-				return nil
-			}
-		}
-	}
-	return errors.New("the process does not exit")
 }

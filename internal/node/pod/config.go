@@ -6,8 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/goccy/go-yaml"
-
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
@@ -69,7 +67,7 @@ func (o Options) nodeConfig() (*config.Node, error) {
 // writeConfig saves c for reloads and for commands run with kubectl exec. It returns what the saved
 // file says, because the agent keeps checking the file that its configuration came from.
 func (o Options) writeConfig(c *config.Node) (*config.Node, error) {
-	text, err := yaml.MarshalWithOptions(c, yaml.JSON(), yaml.OmitZero()) // JSON quotes every string
+	text, err := c.Text()
 	if err != nil {
 		return nil, err
 	}

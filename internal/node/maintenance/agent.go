@@ -1,0 +1,86 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// dialAgent connects to an admin socket, and says who listens there.
+func dialAgent(ctx context.Context, socket string) (conn *net.UnixConn, peer *unix.Ucred, err error) {
+	if conn, err = (&net.Dialer{}).DialUnix(ctx, "unix", nil, &net.UnixAddr{Net: "unix", Name: socket}); err != nil {
+		return nil, nil, err
+	}
+	raw, controlErr := conn.SyscallConn()
+	if controlErr == nil {
+		controlErr = raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
+	}
+	if err := errors.Join(controlErr, err); err != nil {
+		_ = conn.Close()
+		return nil, nil, err
+	}
+	return conn, peer, nil
+}
+
+// ConfigInForce returns the configuration of the agent that runs with file, which may since have got errors, or nil.
+// Only this user's agent counts: the answer names programs to run, and the Postgres user could replace the socket.
+func ConfigInForce(ctx context.Context, file string) *config.Node {
+	run := config.RunDirOf(file)
+	if run == "" {
+		return nil
+	}
+	conn, peer, err := dialAgent(ctx, api.AdminSocket(run))
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = conn.Close() }()
+	if int(peer.Uid) != os.Geteuid() {
+		return nil
+	}
+	client := http.Client{Timeout: drainWithin, Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}}
+	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://agent"+api.PathConfig, nil) // a constant URL
+	response, err := client.Do(request)
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = response.Body.Close() }()
+	text, _ := io.ReadAll(response.Body) // an incomplete text does not parse
+	if c, err := config.ParseNode(file, text); err == nil && c.Run == run {
+		return c
+	}
+	return nil
+}
+
+// openAgent returns a pidfd of the process that listens on socket.
+func openAgent(ctx context.Context, socket string) (int, error) {
+	conn, peer, err := dialAgent(ctx, socket)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = conn.Close() }()
+	return unix.PidfdOpen(int(peer.Pid), 0)
+}
+
+// terminate sends SIGTERM, then SIGKILL, and waits for the process to exit.
+func terminate(pidfd int) error {
+	for _, signal := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
+		if err := unix.PidfdSendSignal(pidfd, signal, nil, 0); err != nil && !errors.Is(err, unix.ESRCH) {
+			return err
+		}
+		for deadline := time.Now().Add(agentExitWithin / 2); time.Now().Before(deadline); {
+			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 100); n > 0 {
+				return nil
+			}
+		}
+	}
+	return errors.New("the process does not exit")
+}
