@@ -42,6 +42,7 @@ type scene struct {
 
 type member struct {
 	down, stopped, draining, handingOver bool
+	problem                              string
 	alarms                               map[string]string
 }
 
@@ -68,6 +69,8 @@ func (s *scene) do(t *testing.T, line string) string {
 		return s.run(d)
 	case "alarm":
 		m.alarms[words[2]] = strings.TrimSpace(strings.Join(words[3:], " "))
+	case "problem":
+		m.problem = words[2]
 	case "clear":
 		delete(m.alarms, words[2])
 	case "down", "up":
@@ -146,7 +149,7 @@ func (s *scene) status() (api.Status, []*api.Local) {
 		primary := id == s.state.Primary.Node
 		heard[id] = cluster.Heartbeat{Version: s.state.Version, Member: directory(name), Leading: primary, Healthy: !m.stopped, Listening: !m.stopped, Draining: m.draining}
 		l := &api.Local{Node: id, Known: true, ClusterState: s.state, Open: primary && !s.closed, Phase: cluster.PhaseOff, Alarms: m.alarms, Failovers: s.changes, Uptime: time.Hour,
-			Postgres: cluster.Postgres{Exists: true, Incarnation: 1, Running: !m.stopped, Primary: primary, End: 1}}
+			Postgres: cluster.Postgres{Exists: true, Incarnation: 1, Running: !m.stopped, Primary: primary, End: 1, Problem: m.problem}}
 		if !primary && !m.stopped {
 			l.Postgres.Upstream = s.state.Primary.Node
 		}

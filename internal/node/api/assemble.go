@@ -103,7 +103,7 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	m.Disks, m.Certificates, m.CatchUp, m.Overloaded = l.Disks, l.Certificates, l.CatchUp, l.Overloaded
-	m.Crash, m.SavedWAL = l.Crash, l.SavedWAL
+	m.Crash, m.SavedWAL, m.Problem = l.Crash, l.SavedWAL, l.Postgres.Problem
 	if m.Pages = l.Pages; l.Notify != nil {
 		m.Notify = l.Notify.Status
 	}

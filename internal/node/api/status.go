@@ -140,6 +140,8 @@ type Member struct {
 
 	reconfig.SettingsStatus
 
+	Problem string `json:"problem,omitempty"` // a fault of its configuration, files or replay that would hinder a promotion
+
 	noSpace, unpolled bool
 }
 
@@ -263,6 +265,11 @@ const (
 type Certificate struct {
 	Kind    CertificateKind `json:"kind"`
 	Expires time.Time       `json:"expires"`
+}
+
+// CutsOff reports whether the other members refuse a new connection because the certificate has expired.
+func (c Certificate) CutsOff(now time.Time) bool {
+	return c.Kind != CertServer && c.Expires.Before(now)
 }
 
 // Majority reports whether a majority of the voters answers. Learners do not count.

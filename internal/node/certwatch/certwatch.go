@@ -143,7 +143,7 @@ func (c *Watcher) List() []api.Certificate {
 // working, so nothing else shows it. An expired postgres.tls is replaced by a built-in certificate.
 func Expired(certs []api.Certificate, now time.Time) string {
 	for _, c := range certs {
-		if c.Kind != api.CertServer && c.Expires.Before(now) {
+		if c.CutsOff(now) {
 			return fmt.Sprintf("its %s certificate has expired, and the other members accept no new connection with it", c.Kind)
 		}
 	}

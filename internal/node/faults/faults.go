@@ -53,12 +53,25 @@ func newFault(kind, node, source, text string) notify.Fault {
 // ofStandbysOnly are the obstacles to a failover that do not matter on the primary.
 var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "preload-fails", "extension-missing", "collation-version", "pages-damaged"}
 
+// mayHinderFailover is false for a warning of what would happen later, such as at a restart.
+func mayHinderFailover(s api.Status, f notify.Fault) bool {
+	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && m.Alarms[f.Kind] != "" })
+	switch {
+	case i < 0: // one that has ended stays with its symptoms
+	case f.Kind == "config-invalid", f.Kind == "data-directory":
+		return s.Members[i].Problem != "" && s.Members[i].Role == api.RoleStandby
+	case f.Kind == "cert-expiry":
+		return slices.ContainsFunc(s.Members[i].Certificates, func(c api.Certificate) bool { return c.CutsOff(time.Now()) })
+	}
+	return f.Node != s.Primary || !slices.Contains(ofStandbysOnly, f.Kind)
+}
+
 // Explains returns the test of whether one fault can be the cause of another.
 func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
 	return func(cause, symptom notify.Fault) bool {
 		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
 		needsPrimary := symptom.Kind == ArchiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
-		if symptom.Kind == "failover-not-ready" && cause.Node == s.Primary && slices.Contains(ofStandbysOnly, cause.Kind) {
+		if symptom.Kind == "failover-not-ready" && !mayHinderFailover(s, cause) {
 			return false
 		}
 		if r, _ := alarm.Lookup(cause.Kind); r.Unroutes && cause.Node == s.Primary && symptom.Kind == alarm.ProxyFailing {
