@@ -70,7 +70,7 @@ func stopOptions(ctx context.Context, env Env, file string) (process.Options, er
 		if c = maintenance.ConfigInForce(ctx, cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))); c == nil {
 			return process.Options{}, err
 		}
-		fmt.Fprintf(env.Stderr, "Warning: the agent will not start again until you correct %v\n", err)
+		fmt.Fprintf(env.Stderr, "%s has an error, so the agent will not start again with it: see `holdfast config check`. Using the configuration in force.\n", c.File())
 		err = nil
 	}
 	o := process.Options{Config: c, Version: env.Version, Log: slog.New(slog.DiscardHandler)}

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"os"
@@ -55,6 +56,10 @@ Exit code 2 means that a delivery failed. Exit code 1 means that there was nothi
 					return sqliteError(err)
 				}
 			default:
+				var s api.Status
+				if f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s) == nil && len(s.PendingReload) > 0 {
+					fmt.Fprintf(env.Stderr, "Warning: %s. This test uses the receivers in force.\n", s.ReloadAdvice())
+				}
 				err = f.call(cmd.Context(), env, http.MethodPost, api.PathNotifyTest, struct{}{}, &results)
 			}
 			if err != nil {

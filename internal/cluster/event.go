@@ -190,7 +190,10 @@ type Probed struct {
 }
 
 // AgentChecked says why this node's agent could not start again or reconnect to its peers.
-type AgentChecked struct{ CannotStart string }
+type AgentChecked struct {
+	CannotStart string
+	OnlyAtStart bool // see Heartbeat
+}
 
 // Refusal is why a server that runs lets no new session in, whoever asks.
 type Refusal uint8

@@ -68,7 +68,10 @@ func (m *machine) cannotStart() (why string, onlyAtStart bool) {
 	if m.pg.NoXIDs { // every primary begins with a commit, and a promoted standby would lack IDs too
 		return m.pg.WritesFail(), false
 	}
-	return cmp.Or(m.agentFault, m.pg.CannotStart), m.agentFault == "" && m.pg.CannotStart != ""
+	if m.agent.CannotStart != "" {
+		return m.agent.CannotStart, m.agent.OnlyAtStart
+	}
+	return m.pg.CannotStart, m.pg.CannotStart != ""
 }
 
 // Heartbeats returns the latest heartbeat of this node and of each peer that it hears.

@@ -46,7 +46,7 @@ func TestFaultAtNextStartIsNotUrgent(t *testing.T) {
 		"nothing else":           {func(*machine) {}, false},
 		"the same on a standby":  {func(m *machine) { m.peer("b").hb.CannotStart, m.peer("b").hb.OnlyAtStart = "typo", true }, false},
 		"an earlier release's":   {func(m *machine) { m.peer("b").hb.CannotStart = "unknown" }, true},
-		"an expired certificate": {func(m *machine) { m.agentFault = "expired" }, true},
+		"an expired certificate": {func(m *machine) { m.agent.CannotStart = "expired" }, true},
 		"no transaction IDs":     {func(m *machine) { m.pg.NoXIDs = true }, true},
 		"a standby's problem":    {func(m *machine) { m.peer("b").hb.Problem = "invalid" }, true},
 	} {

@@ -67,7 +67,7 @@ type State struct {
 	overload   overload
 	receivedAt time.Duration // when this standby's WAL last grew
 
-	agentFault string // see AgentChecked
+	agent AgentChecked
 
 	leader    bool
 	ready     bool // the cluster state was read since leadership began

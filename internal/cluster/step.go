@@ -74,7 +74,7 @@ func Step(s State, ev Event) (State, []Effect) {
 	case CheckLinks:
 		m.checkLinks = true
 	case AgentChecked:
-		m.agentFault = e.CannotStart
+		m.agent = e
 	case Command:
 		m.command(e)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/upgrade"
@@ -24,7 +25,7 @@ type eventLoop struct {
 	pace     pacer
 	logged   map[string]time.Time // see worthLogging
 	guarded  *bool                // what the guard was last told
-	fault    string               // the last AgentChecked
+	fault    cluster.AgentChecked // the last one
 	roleWake chan struct{}        // see orchestrator.Control
 }
 
@@ -68,8 +69,8 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			}
 			s = l.step(s, l.pace.tick())
 			l.pace.prepareElection()
-			if fault := certwatch.Expired(l.host.certs.List(), time.Now()); fault != l.fault {
-				l.fault, s = fault, l.step(s, cluster.AgentChecked{CannotStart: fault})
+			if fault := l.checkAgent(); fault != l.fault {
+				l.fault, s = fault, l.step(s, fault)
 			}
 			heard := s.Heartbeats()
 			l.status.UpdateReadiness(s, heard)
@@ -312,4 +313,11 @@ func (a *agent) soundDirectory() cluster.Incarnation {
 		return 0
 	}
 	return a.inst.Incarnation()
+}
+
+func (l *eventLoop) checkAgent() cluster.AgentChecked {
+	if expired := certwatch.Expired(l.host.certs.List(), time.Now()); expired != "" || l.inst != nil {
+		return cluster.AgentChecked{CannotStart: expired}
+	}
+	return cluster.AgentChecked{CannotStart: l.Alarms.Active()[checker.AlarmConfigInvalid.String()], OnlyAtStart: true}
 }

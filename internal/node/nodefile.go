@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
@@ -25,15 +26,15 @@ const (
 // counts whether or not it was reloaded.
 func (r *reloader) watchNodeFile(ctx context.Context) {
 	file := r.Config.File()
-	if r.inst == nil || r.Options.Reread == nil || file == "" {
+	if r.Options.Reread == nil || file == "" {
 		return
 	}
 	var checked []byte
 	var checkedAt time.Time
-	var invalid error
+	var invalid string
 	for pulse.Sleep(ctx, nodeFileInterval) {
 		text, err := config.ReadFile(file)
-		if err == nil && bytes.Equal(text, checked) && (invalid == nil || time.Since(checkedAt) < nodeFileRetry) {
+		if err == nil && bytes.Equal(text, checked) && (invalid == "" || time.Since(checkedAt) < nodeFileRetry) {
 			continue
 		}
 		var next *config.Node
@@ -43,10 +44,14 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		if err == nil {
 			err = r.trySettings(ctx, r.config(), next)
 		}
-		if checked, checkedAt, invalid = text, time.Now(), nil; err != nil {
-			invalid = fmt.Errorf("%s would fail at the next start: %w", filepath.Base(file), err)
+		if checked, checkedAt, invalid = text, time.Now(), ""; err != nil {
+			invalid = fmt.Sprintf("%s would fail at the next start: %v", filepath.Base(file), err)
 		}
-		r.inst.ReportNodeFile(invalid)
+		if r.inst != nil {
+			r.inst.ReportNodeFile(invalid)
+		} else {
+			r.Alarms.Set(checker.AlarmConfigInvalid, invalid)
+		}
 		r.mu.Lock()
 		r.pending.Store(err == nil && len(r.configLocked().Differs(r.reloaded(next))) > 0)
 		r.mu.Unlock()

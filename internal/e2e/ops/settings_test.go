@@ -117,6 +117,18 @@ func TestTypoInNodeFile(t *testing.T) {
 	expectOutput(t, a, 1, "node.yaml", "status")
 }
 
+func TestTypoOnAWitness(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	w := c.Node("w")
+	w.EditConfig(func(text string) string { return text + "notify: {webhook: 'http://127.0.0.1:1/'}\n" })
+	c.Await("the edit", func(s api.Status) bool { return s.FailoverReady && len(s.PendingReload) == 1 })
+	expectOutput(t, c.Node("a"), 1, "node.yaml on w has changes", "notify", "test")
+	w.EditConfig(strings.NewReplacer("webhook:", "webhok:").Replace)
+	c.Await("the typo", func(s api.Status) bool { return strings.HasPrefix(s.FailoverReason, "w could not restart") })
+	expectOutput(t, w, 0, "correct this before", "node", "stop")
+}
+
 func TestAgentRestartsWithRefusedRule(t *testing.T) {
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"},
 		InitFlags: []string{"--hba", "host all analyst all reject", "--hba", "host all all all scram-sha-256", "--hba", "local all all peer"}})

@@ -76,10 +76,10 @@ func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (reconfi
 func (i *Instance) ConfigFiles(ctx context.Context) map[string][]byte {
 	return i.checker.ConfigFiles(ctx)
 }
-func (i *Instance) ReportNodeFile(err error) { i.checker.ReportNodeFile(err) }
-func (i *Instance) OwnRules() []string       { return i.config.NodeConfig().HBA }
-func (i *Instance) TrustsLocalTCP() bool     { return i.config.TrustsLocalTCP() }
-func (i *Instance) Rejects(from net.IP) bool { return i.config.Rejects(from) }
+func (i *Instance) ReportNodeFile(why string) { i.checker.ReportNodeFile(why) }
+func (i *Instance) OwnRules() []string        { return i.config.NodeConfig().HBA }
+func (i *Instance) TrustsLocalTCP() bool      { return i.config.TrustsLocalTCP() }
+func (i *Instance) Rejects(from net.IP) bool  { return i.config.Rejects(from) }
 
 // Certificates.
 

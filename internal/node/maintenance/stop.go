@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
+	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -55,6 +56,9 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 			return ctx.Err()
 		}
 		last, _ = agent.Status(ctx)
+		if text := member(last, o.Config.Node).Alarms[checker.AlarmConfigInvalid.String()]; text != "" {
+			fmt.Fprintf(progress, "Warning: correct this before the node starts again: %s\n", text)
+		}
 		if err := terminate(pidfd); err != nil {
 			return fmt.Errorf("stop the agent: %w", err)
 		}

@@ -87,8 +87,8 @@ func (r *Reporter) Local() api.Local {
 	if r.Notifications != nil {
 		r.Notifications.describe(&l)
 	}
-	if r.inst != nil {
-		l.OwnRules, l.PendingReload = new(append([]string{}, r.inst.OwnRules()...)), r.sources.PendingReload()
+	if l.PendingReload = r.sources.PendingReload(); r.inst != nil {
+		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()

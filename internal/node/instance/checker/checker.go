@@ -33,10 +33,12 @@ import (
 )
 
 var (
-	alarmConfigInvalid   = alarm.Define("config-invalid")
 	alarmDataDirectory   = alarm.Define("data-directory")
 	alarmLimitsInherited = alarm.Define("limits-inherited")
 )
+
+// AlarmConfigInvalid is raised on a member whose agent or Postgres would not start again.
+var AlarmConfigInvalid = alarm.Define("config-invalid")
 
 // AlarmReplayStalled is raised on a standby whose promotion would wait too long for replay.
 var AlarmReplayStalled = alarm.Define("replay-stalled")
@@ -93,7 +95,7 @@ type Checker struct {
 
 	mu           sync.Mutex
 	last         checkResult
-	nodeFile     error
+	nodeFile     string
 	dependencies string // see ReportDependencies
 	// The texts of the configuration that was checked last, and of the last one that could start.
 	checkedConf, validConf map[string][]byte
@@ -106,14 +108,14 @@ func New(en *pgenv.Env, config *pgconf.Config, seen *observed.State, data *datad
 		sessions: ss, failures: failures, work: work, checkReplacedPages: checkReplacedPages}
 }
 
-// ReportNodeFile records why the agent or Postgres would not start with node.yaml as it is on disk, or nil.
-func (ck *Checker) ReportNodeFile(err error) {
+// ReportNodeFile records why the agent or Postgres would not start with node.yaml as it is on disk, or "".
+func (ck *Checker) ReportNodeFile(why string) {
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	ck.nodeFile = err
+	ck.nodeFile = why
 }
 
-func (ck *Checker) nodeFileError() error {
+func (ck *Checker) nodeFileError() string {
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
 	return ck.nodeFile
@@ -180,7 +182,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 			}
 		}
 	}
-	nodeFile := errorText(ck.nodeFileError()) // matters only at the agent's next start
+	nodeFile := ck.nodeFileError() // matters only at the agent's next start
 	if r.start = cmp.Or(invalid, nodeFile); files.Severity == dircheck.BreaksServer {
 		r.start = files.Text
 	}
@@ -195,7 +197,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
 	}
 	if ctx.Err() == nil {
-		ck.Alarms.Set(alarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
+		ck.Alarms.Set(AlarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
 		ck.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.Status.Shortage().Text, files.Text, unportable))
 		ck.Alarms.Set(AlarmReplayStalled, r.replay)
 		ck.Alarms.Set(alarmLimitsInherited, inherited)
