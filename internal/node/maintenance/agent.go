@@ -46,7 +46,7 @@ func ConfigInForce(ctx context.Context, file string) *config.Node {
 	if int(peer.Uid) != os.Geteuid() {
 		return nil
 	}
-	client := http.Client{Timeout: drainWithin, Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}}
+	client := http.Client{Timeout: configWithin, Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}}
 	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://agent"+api.PathConfig, nil) // a constant URL
 	response, err := client.Do(request)
 	if err != nil {

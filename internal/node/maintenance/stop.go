@@ -27,6 +27,7 @@ import (
 // The sum of these must stay below TimeoutStopSec in the systemd unit, and below the
 // Helm chart's terminationGracePeriodSeconds.
 const (
+	configWithin    = 3 * time.Second
 	handOverWithin  = 35 * time.Second
 	drainWithin     = 5 * time.Second
 	agentExitWithin = 10 * time.Second
