@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"path"
@@ -234,11 +235,26 @@ func (m *machine) guard(c net.Conn) (net.Conn, error) {
 	return g, nil
 }
 
+// read hides that a power cut may close a peer on the same host before c.
+func (m *machine) read(c net.Conn, p []byte) (int, error) {
+	n, err := c.Read(p)
+	if errors.Is(err, io.EOF) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.ended {
+			return n, net.ErrClosed
+		}
+	}
+	return n, err
+}
+
 // The connections keep the methods of what they wrap, such as SyscallConn.
 type tcpConn struct {
 	*net.TCPConn
 	machine *machine
 }
+
+func (c *tcpConn) Read(p []byte) (int, error) { return c.machine.read(c.TCPConn, p) }
 
 func (c *tcpConn) Close() error {
 	c.machine.forget(c)
@@ -249,6 +265,8 @@ type unixConn struct {
 	*net.UnixConn
 	machine *machine
 }
+
+func (c *unixConn) Read(p []byte) (int, error) { return c.machine.read(c.UnixConn, p) }
 
 func (c *unixConn) Close() error {
 	c.machine.forget(c)

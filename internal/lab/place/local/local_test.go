@@ -251,6 +251,37 @@ func TestManyCycles(t *testing.T) {
 	}
 }
 
+// A host's sockets are closed one by one, and a reader on that host must not take the close of its peer
+// for the end of an answer.
+func TestPowerCutIsNoEndOfFile(t *testing.T) {
+	h := acquire(t, openLab(t), "alpha")[0]
+	var readers sync.WaitGroup
+	for network, addr := range map[string]string{"tcp": h.Addr() + ":81", "unix": "/tmp/socket"} {
+		l, err := h.Listen(t.Context(), network, addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range 50 {
+			c, err := h.Dial(t.Context(), network, addr)
+			if err == nil {
+				_, err = l.Accept()
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			readers.Go(func() {
+				if _, err := io.ReadAll(c); err == nil {
+					t.Errorf("a %s connection ended without an error", network)
+				}
+			})
+		}
+	}
+	if _, _, err := h.Off(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	readers.Wait()
+}
+
 // talkToYourself makes sockets on h while its power comes and goes, and fails
 // when one of them turns out to be on another host.
 func talkToYourself(t *testing.T, h *host) (stop func()) {
