@@ -126,6 +126,20 @@ func TestFailoverNamesTheKilledProcess(t *testing.T) {
 	}
 }
 
+func TestEarlyWarningDoesNotExplainAnUnreadyFailover(t *testing.T) {
+	early := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(time.Hour)}}}
+	due := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(-time.Hour)}}, Problem: "text"}
+	for _, kind := range []string{"config-invalid", "data-directory", "cert-expiry"} {
+		for want, m := range map[bool]api.Member{false: early, true: due} {
+			m.Node, m.Role, m.Alarms = "b", api.RoleStandby, map[string]string{kind: "text"}
+			explains := Explains(api.Status{Primary: "a", Members: []api.Member{m}})
+			if got := explains(newFault(kind, "b", "", "text"), newFault("failover-not-ready", "a", "", "text")); got != want {
+				t.Errorf("%s: got %v, want %v", kind, got, want)
+			}
+		}
+	}
+}
+
 func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
 	for _, kind := range []string{"read-only", "logins-fail"} {
 		s := oneNode()
