@@ -17,7 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
-	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
@@ -34,7 +33,7 @@ func newNodeGuardCmd(env Env) *cobra.Command {
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			priority.Raise(priority.Shared)
-			o, err := stopOptions(cmd.Context(), env, file)
+			o, err := stopOptions(cmd.Context(), env, file, nil)
 			if err != nil {
 				return err
 			}
@@ -64,10 +63,11 @@ func newNodeBackupCmd(env Env) *cobra.Command {
 }
 
 // stopOptions returns what is needed to stop Postgres, without the checks of a start.
-func stopOptions(ctx context.Context, env Env, file string) (process.Options, error) {
+// The agent's configuration, if known, counts rather than the file, which may have been edited.
+func stopOptions(ctx context.Context, env Env, file string, inForce *config.Node) (process.Options, error) {
 	c, err := loadNode(env, file)
-	if err != nil {
-		if c = maintenance.ConfigInForce(ctx, cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))); c == nil {
+	if c = cmp.Or(inForce, c); err != nil {
+		if inForce == nil {
 			return process.Options{}, err
 		}
 		fmt.Fprintf(env.Stderr, "%s has an error, so the agent will not start again with it: see `holdfast config check`. Using the configuration in force.\n", c.File())

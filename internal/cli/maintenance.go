@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -66,7 +67,7 @@ func newNodeStopCmd(env Env) *cobra.Command {
 		Example: "  holdfast node stop --config /etc/holdfast/orders/node.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o, err := stopOptions(cmd.Context(), env, file)
+			o, err := stopOptions(cmd.Context(), env, file, maintenance.ConfigInForce(cmd.Context(), cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))))
 			if err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -24,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -159,6 +161,9 @@ func checkCertificate(conf *tls.Config, node string, now time.Time) error {
 }
 
 func checkNode(ctx context.Context, env Env, c *config.Node) error {
+	if err := node.CheckEdit(cmp.Or(maintenance.ConfigInForce(ctx, c.File()), c), c); err != nil {
+		return withCode(exitRefused, err)
+	}
 	o, err := nodeOptions(ctx, env, c)
 	if err != nil {
 		return err
@@ -238,11 +243,14 @@ func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bo
 	defer notifier.Close()
 	o.Notify, o.Platform = notifier.Notify, platform
 	o.Reread = func(ctx context.Context) (*config.Node, error) {
-		c, err := loadNode(env, file)
+		next, err := loadNode(env, file)
 		if err == nil {
-			_, err = nodeOptions(ctx, env, c)
+			err = node.CheckEdit(c, next)
 		}
-		return c, err
+		if err == nil {
+			_, err = nodeOptions(ctx, env, next)
+		}
+		return next, err
 	}
 	o.Log.Info("process priorities", "agent_nice", levels.Own.Nice, "postgres_nice", levels.Supervised.Nice)
 	o.Calm = tuneRuntime()

@@ -76,7 +76,7 @@ func runPod(ctx context.Context, env Env, o pod.Options) error {
 	if err := pod.Run(ctx, o); err != nil {
 		return err
 	}
-	stop, err := stopOptions(ctx, env, o.Config)
+	stop, err := stopOptions(ctx, env, o.Config, nil)
 	if err != nil {
 		return err
 	}

@@ -38,8 +38,12 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 			continue
 		}
 		var next *config.Node
-		if err == nil { // not Reread, whose port checks could get in the way of a starting Postgres
+		if err == nil {
 			next, err = config.ParseNode(file, text)
+		}
+		// Only the keys that a reload leaves out need the checks of a start, which briefly take the port of a stopped Postgres.
+		if err == nil && len(r.reloaded(next).Differs(next)) > 0 {
+			next, err = r.Options.Reread(ctx)
 		}
 		if err == nil {
 			err = r.trySettings(ctx, r.config(), next)

@@ -1,8 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 
@@ -31,6 +34,21 @@ func CheckDirectory(ctx context.Context, o process.Options) error {
 		return process.Refusal(err)
 	}
 	return process.Refusal(lineage.CheckOrigin(ctx, o.Config))
+}
+
+// CheckEdit refuses an edit after which the node that runs with now would start without its data, its state or its cluster.
+func CheckEdit(now, next *config.Node) error {
+	if next.Cluster != now.Cluster {
+		return next.At("cluster", fmt.Errorf("this node runs in cluster %s: change the name back", now.Cluster))
+	}
+	moved := func(key, from, to string) error {
+		a, _ := os.Stat(from)
+		if b, _ := os.Stat(to); a == nil || from == to || os.SameFile(a, b) {
+			return nil
+		}
+		return next.At(key, fmt.Errorf("this node's files are in %s: change the path back, or stop the node with `holdfast node stop` and move them", from))
+	}
+	return cmp.Or(moved("state", now.State, next.State), moved("postgres.data", now.Postgres.Data, next.Postgres.Data))
 }
 
 // InMemory reports whether a directory is, or would be, on a file system in memory.

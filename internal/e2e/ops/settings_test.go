@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -115,6 +116,30 @@ func TestTypoInNodeFile(t *testing.T) {
 		t.Error("node stop did not warn")
 	}
 	expectOutput(t, a, 1, "node.yaml", "status")
+}
+
+func TestWrongValueThatOnlyAStartReads(t *testing.T) {
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
+	a := c.Node("a")
+	var good string
+	a.EditConfig(func(text string) string { good = text; return text })
+	for _, key := range []string{"identity", "cluster", "state", "postgres.data"} {
+		line := regexp.MustCompile(`(?m)^( *` + strings.TrimPrefix(key, "postgres.") + `: \S+)`)
+		a.EditConfig(func(string) string { return line.ReplaceAllString(good, "${1}x") })
+		c.Await("a warning about "+key, func(s api.Status) bool { return strings.Contains(s.PrimaryAlarm("config-invalid"), " "+key+": ") })
+		expectOutput(t, a, 1, " "+key+": ", "config", "reload")
+	}
+	expectOutput(t, a, 4, "stop the node", "node", "--check")
+	a.MustRun("node", "stop")
+	if _, err := os.Stat(filepath.Join(a.DataDir(), "postmaster.pid")); err == nil {
+		t.Fatal("node stop left Postgres running")
+	}
+	if err := os.Rename(a.DataDir(), a.DataDir()+"x"); err != nil {
+		t.Fatal(err)
+	}
+	a.Start()
+	c.Await("the moved directory", func(s api.Status) bool { return s.Writes().Answer == api.Yes && s.PrimaryAlarm("config-invalid") == "" })
+	a.MustRun("node", "stop")
 }
 
 func TestTypoOnAWitness(t *testing.T) {
