@@ -56,6 +56,9 @@ type FromArchive struct {
 	BeforeXID       int64  `yaml:"before_xid,omitempty"`
 }
 
+// DefaultVerifyDir is where trial restores go without archive.verify_dir.
+const DefaultVerifyDir = "/var/tmp"
+
 // ArchivePolicy is the parsed schedule and retention. A zero period means never.
 type ArchivePolicy struct {
 	Interval, CopyInterval   time.Duration
@@ -74,7 +77,7 @@ func (a *Archive) setDefaults() {
 	setDefault(&a.BackupEvery, "24h")
 	setDefault(&a.FullEvery, "off")
 	setDefault(&a.VerifyEvery, "off")
-	setDefault(&a.VerifyDir, "/var/tmp")
+	setDefault(&a.VerifyDir, DefaultVerifyDir)
 	if a.Keep == 0 && a.KeepFor == "" {
 		a.Keep, a.KeepFor = 2, "14d"
 	}

@@ -14,6 +14,30 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
+func TestNextAgentRemovesAnInterruptedVerification(t *testing.T) {
+	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})
+	a := c.Nodes[0]
+	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"), "backup_every: 2s", "verify_every: 1s", "verify_dir: "+a.Dir())
+	c.Bootstrap()
+	copies := func() int {
+		files, _ := filepath.Glob(filepath.Join(a.Dir(), "holdfast-verify-*", "*", "data"))
+		return len(files)
+	}
+	c.Await("an interrupted verification", func(api.Status) bool {
+		if copies() == 0 {
+			return false
+		}
+		a.StopAgent()
+		left := copies() > 0
+		if left { // as on a member that is not asked again
+			a.EditConfig(strings.NewReplacer("verify_every: 1s", "verify_every: off").Replace)
+		}
+		a.Start()
+		return left
+	})
+	c.Await("its removal", func(api.Status) bool { return copies() == 0 })
+}
+
 // The only member verifies and backs up at the same time. Its scratch server is frozen.
 func TestBackupsGoOnBesideAVerificationThatHangs(t *testing.T) {
 	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})

@@ -89,6 +89,7 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 		return out, err
 	}
 	if req.Op == OpVerify {
+		s.removeOldScratch()
 		out.Verification, err = s.verify(ctx, ArchiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
 	} else {
 		out.Backup, err = s.baseBackup(ctx, c, req, progress)
@@ -157,9 +158,13 @@ func (s *Service) hashSecret() []byte {
 	return secret
 }
 
+// scratchIn returns the place of a trial restore. The name is fixed so that the next agent finds it.
+func (s *Service) scratchIn(dir string) string {
+	return filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
+}
+
 func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
-	// The name is fixed so that the next run removes what a killed agent left.
-	scratch := filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
+	scratch := s.scratchIn(dir)
 	if err := os.RemoveAll(scratch); err != nil {
 		return nil, fmt.Errorf("archive.verify_dir: %w", err)
 	}

@@ -3,8 +3,10 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -79,6 +81,8 @@ type Service struct {
 	abandoned atomic.Bool // the archive was in use, and the present primary has none or another
 	silent    atomic.Pointer[silentArchive]
 
+	removeOldScratch func() // returns when an earlier agent's trial restore is gone
+
 	mu        sync.Mutex
 	settings  *settings // replaced, never changed
 	term      *term     // nil unless this node archives
@@ -108,6 +112,8 @@ func New(o Options, c config.Archive) *Service {
 	s := &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), files: filesIn(o.StateDir), active: time.Now(),
 		coldSince: time.Now(), shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
 	s.inUse, s.shared.Starts = s.readInUse(), s.files.starts.Restore(s.Log).Starts
+	scratch := s.scratchIn(cmp.Or(c.VerifyDir, config.DefaultVerifyDir))
+	s.removeOldScratch = sync.OnceFunc(func() { _ = os.RemoveAll(scratch) }) // a verification tries again
 	return s
 }
 
@@ -137,6 +143,7 @@ const tickInterval = time.Second
 // Run works until ctx ends. It does not wait for its goroutines, because a network file
 // system can hang.
 func (s *Service) Run(ctx context.Context) {
+	go s.removeOldScratch()
 	go s.retainWAL(ctx)
 	go s.watchSharing(ctx)
 	for ok := true; ok; ok = tick(ctx, s.wake) {

@@ -78,7 +78,7 @@ func (c *Cluster) prepare() error {
 		return err
 	}
 	marker := filepath.Join(c.Dir, markerFile)
-	c.created = append(c.created, marker, filepath.Join(c.Dir, "etc"), c.PassFile(), c.ArchiveDir())
+	c.created = append(c.created, marker, filepath.Join(c.Dir, "etc"), c.PassFile(), c.ArchiveDir(), c.verifyDir())
 	kept, err := os.ReadFile(marker)
 	resumed := err == nil
 	if resumed {
@@ -168,6 +168,12 @@ func (c *Cluster) configure() error {
 	}
 	if c.o.Archive {
 		s.Archive.URL = (&url.URL{Scheme: "file", Path: c.ArchiveDir()}).String()
+		s.Archive.VerifyDir = c.verifyDir()
+		if err := makeTraversable(c.verifyDir()); err != nil {
+			return err
+		}
 	}
 	return s.Write(filepath.Join(c.Dir, "etc"))
 }
+
+func (c *Cluster) verifyDir() string { return filepath.Join(c.Dir, "verify") }
