@@ -251,6 +251,7 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 	m.lead.tries = 0
 	if m.refuses == RefusesStarting { // the last probe is older than this answer
 		m.refuses = RefusesNone
+		m.sendHeartbeats() // the others replace a primary that they think is still starting
 	}
 	if kind == opPromote && m.lead.phase == leadUp {
 		fork, _ := m.cluster.Fork()
