@@ -91,7 +91,9 @@ func (w *World) followPrimary(served []cluster.Epoch, loaded *node) {
 		return
 	}
 	p := w.primary()
-	if v := p.st.View(); v.Open && !slices.Contains(served, v.ClusterState.Named) {
+	v := p.st.View()
+	earlierElection := loaded == nil && w.proposed > v.ClusterState.Epoch // proposed before any load, and still on its way
+	if v.Open && !earlierElection && !slices.Contains(served, v.ClusterState.Named) {
 		if served = append(served, v.ClusterState.Named); len(served) > 2 {
 			w.fail("a failover that did not help was repeated")
 		}

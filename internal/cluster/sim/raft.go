@@ -294,6 +294,7 @@ func (w *World) leaderFor(n *node) *node {
 func (n *node) propose(x cluster.Propose) {
 	w := n.w
 	process := n.process
+	w.proposed = max(w.proposed, x.Proposal.Next.Epoch)
 	n.tell(w.rnd.between(1500, 4000), func() { n.deliver(cluster.ProposeDone{ID: x.ID, Outcome: cluster.Unknown}) })
 	d := w.delay()
 	if !w.quiet && !w.calm && w.rnd.chance(0.03) {

@@ -130,8 +130,9 @@ type World struct {
 	rules firewall
 	calm  bool // faults are over
 
-	undisturbed *node // the primary of a storm, until it loses power
-	whole       ms    // until when the network is not to be cut
+	undisturbed *node         // the primary of a storm, until it loses power
+	proposed    cluster.Epoch // the highest, committed or not
+	whole       ms            // until when the network is not to be cut
 	steps       int
 
 	noCallBacks bool
