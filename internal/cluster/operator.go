@@ -77,8 +77,8 @@ func (m *machine) tellRebuilt() bool {
 		return false
 	}
 	n := m.cluster.Nodes[i]
-	well := m.follow.epoch == m.cluster.Epoch && m.pg.Upstream != "" && m.pg.Replayable >= m.pg.End
-	done := n.Reinit && m.rebuilt || n.Rebuild && well && !m.pg.NeedsClone && !m.rebuildsForDamage()
+	streams := m.follow.epoch == m.cluster.Epoch && m.pg.Upstream != ""
+	done := n.Reinit && m.rebuilt || n.Rebuild && streams && m.wantsRebuild() == rebuildNone
 	if !n.Reinit {
 		m.rebuilt = false
 	}

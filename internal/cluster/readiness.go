@@ -63,6 +63,14 @@ func (m *machine) restartObstacle(onlyAtStart bool) string {
 	return ""
 }
 
+// ownProblem includes a swapped directory, which acknowledges commits but does not report in an election.
+func (m *machine) ownProblem() string {
+	if m.pg.Upstream != "" && m.disk.Incarnation != m.pg.Incarnation {
+		return "its data directory was replaced by another one, and must be rebuilt"
+	}
+	return m.pg.Problem
+}
+
 // cannotStart says why this member would not serve again after a restart.
 func (m *machine) cannotStart() (why string, onlyAtStart bool) {
 	if m.pg.NoXIDs { // every primary begins with a commit, and a promoted standby would lack IDs too

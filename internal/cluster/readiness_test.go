@@ -58,6 +58,17 @@ func TestFaultAtNextStartIsNotUrgent(t *testing.T) {
 	}
 }
 
+func TestSwappedDirectoryPreventsAFailover(t *testing.T) {
+	for made, ready := range map[Incarnation]bool{2: true, 9: false} {
+		b := &machine{State: New(Config{Self: "b"})}
+		b.pg, b.disk.Incarnation = Postgres{Exists: true, Running: true, Incarnation: 2, Upstream: "a"}, made
+		m := readyPrimary()
+		if m.peer("b").hb.Problem = b.ownHeartbeat().Problem; (m.UrgentObstacle() == "") != ready {
+			t.Errorf("the agent made %d, and the obstacle is %q", made, m.UrgentObstacle())
+		}
+	}
+}
+
 func TestSilentMemberDoesNotCount(t *testing.T) {
 	m := readyPrimary()
 	if m.FailoverObstacle("c") == "" {

@@ -321,7 +321,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, RaftVoters: m.voter.inRaft, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
-		Problem: m.pg.Problem, NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
+		Problem: m.ownProblem(), NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
 		Unpolled: !m.pgKnown && !m.cfg.Witness && m.probeOK, Overloaded: m.overloaded(), ListenQueuesFree: m.overloaded() && m.overload.load.ListenQueuesFree,
 		DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain()}
 }

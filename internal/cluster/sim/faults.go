@@ -175,6 +175,15 @@ func (w *World) applyDisk(f Fault, n, primary *node) {
 		if f.To%2 == 0 {
 			w.after(w.rnd.between(50, 1500), func() { w.off(w.primary(), f.For) })
 		}
+	case "swap-directory": // the agent's state goes on naming the former one
+		made := n.disk.Incarnation
+		n.restore()
+		n.disk.Incarnation = made
+		w.after(f.For, func() {
+			if n.pg.inc != n.disk.Incarnation {
+				w.fail("%s keeps a directory that its agent did not make", n.id)
+			}
+		})
 	case "no-slot", "lose-slot":
 		if f.What == "lose-slot" {
 			n.pg.slots = append(n.pg.slots, cluster.Slot{Name: "cdc", Logical: true, Lost: true, Kept: 2 << 30})
