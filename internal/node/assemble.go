@@ -94,7 +94,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
 	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
-		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingReload: a.reload.pending.Load,
+		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 	})
 	a.reload.notify = a.status.Notifications

@@ -42,8 +42,12 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 			next, err = config.ParseNode(file, text)
 		}
 		// Only the keys that a reload leaves out need the checks of a start, which briefly take the port of a stopped Postgres.
-		if err == nil && len(r.reloaded(next).Differs(next)) > 0 {
-			next, err = r.Options.Reread(ctx)
+		// In a pod, the chart sets those keys and the agent completes them.
+		var atStart []string
+		if err == nil && r.Options.Platform == nil {
+			if atStart, _ = r.leftOut(next); len(atStart) > 0 {
+				next, err = r.Options.Reread(ctx)
+			}
 		}
 		if err == nil {
 			err = r.trySettings(ctx, r.config(), next)
@@ -56,10 +60,19 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		} else {
 			r.Alarms.Set(checker.AlarmConfigInvalid, invalid)
 		}
+		atStart = slices.DeleteFunc(atStart, func(key string) bool { return err != nil || key == "members" }) // the cluster state has the members
+		r.pendingRestart.Store(&atStart)
 		r.mu.Lock()
 		r.pending.Store(err == nil && len(r.configLocked().Differs(r.reloaded(next))) > 0)
 		r.mu.Unlock()
 	}
+}
+
+func (r *reloader) pendingEdits() (reload bool, restart []string) {
+	if keys := r.pendingRestart.Load(); keys != nil {
+		restart = *keys
+	}
+	return r.pending.Load(), restart
 }
 
 // trySettings says why Postgres would not start with the settings and rules of next, if they are new. An error

@@ -28,7 +28,8 @@ type reloader struct {
 	archive *archiveLink
 	notify  *status.Notifications
 
-	pending atomic.Bool // see api.Local.PendingReload
+	pending        atomic.Bool              // see api.Local.PendingReload
+	pendingRestart atomic.Pointer[[]string] // see api.Local.PendingAgentRestart
 
 	mu   sync.Mutex
 	last *config.Node
@@ -89,13 +90,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 		return out, fmt.Errorf("%w: %w", process.ErrConfig, err)
 	}
 	c := r.reloaded(next)
-	for _, key := range c.Differs(next) {
-		if slices.Contains([]string{"mode", "k", "cross_zone"}, key) {
-			out.Ignored = append(out.Ignored, key)
-		} else {
-			out.Agent = append(out.Agent, key)
-		}
-	}
+	out.Agent, out.Ignored = r.leftOut(next)
 	r.last = c
 	r.pending.Store(false)
 	r.notify.Configure(c.Notify)
@@ -115,6 +110,18 @@ func (r *reloader) reloaded(next *config.Node) *config.Node {
 	c.Postgres.Settings, c.Postgres.HBA, c.Postgres.SlotCap = next.Postgres.Settings, next.Postgres.HBA, next.Postgres.SlotCap
 	c.Archive, c.FromArchive, c.PageCheck, c.Replay = next.Archive, next.FromArchive, next.PageCheck, next.Replay
 	return &c
+}
+
+// leftOut returns the changed keys that a reload does not apply.
+func (r *reloader) leftOut(next *config.Node) (atStart, atBootstrap []string) {
+	for _, key := range r.reloaded(next).Differs(next) {
+		if slices.Contains([]string{"mode", "k", "cross_zone"}, key) {
+			atBootstrap = append(atBootstrap, key)
+		} else {
+			atStart = append(atStart, key)
+		}
+	}
+	return atStart, atBootstrap
 }
 
 func (r *reloader) serveConfig(w http.ResponseWriter, _ *http.Request) {

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -139,7 +140,43 @@ func TestWrongValueThatOnlyAStartReads(t *testing.T) {
 	}
 	a.Start()
 	c.Await("the moved directory", func(s api.Status) bool { return s.Writes().Answer == api.Yes && s.PrimaryAlarm("config-invalid") == "" })
+
+	a.EditConfig(strings.NewReplacer("profile: ", "timing: {degrade: 11s}\nprofile: ").Replace)
+	c.Await("a valid edit", func(s api.Status) bool {
+		return strings.Contains(strings.Join(s.Warnings, "\n"), "restart of its agent: timing") && s.PrimaryAlarm("config-invalid") == ""
+	})
+
+	a.StopAgent() // now nobody knows the configuration in force
+	a.EditConfig(func(string) string { return good })
+	expectOutput(t, a, 4, "still runs in "+a.DataDir()+"x", "node", "--check")
+	expectOutput(t, a, 2, "still runs in "+a.DataDir()+"x", "node", "stop")
+	a.EditConfig(strings.NewReplacer(a.DataDir(), a.DataDir()+"x").Replace)
 	a.MustRun("node", "stop")
+}
+
+// As when a standby has started once without its disk mounted.
+func TestStandbyGetsItsFormerDirectoryBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.Start(t, clustertest.Options{})
+	b := c.Node("b")
+	former := b.Incarnation()
+	for _, swap := range []func() error{
+		func() error { return os.Rename(b.DataDir(), b.Dir()+"/unmounted") },
+		func() error {
+			return errors.Join(os.RemoveAll(b.DataDir()), os.Rename(b.Dir()+"/unmounted", b.DataDir()))
+		},
+	} {
+		b.MustRun("node", "stop")
+		b.AwaitExit()
+		if err := swap(); err != nil {
+			t.Fatal(err)
+		}
+		b.Start()
+		b.AwaitRebuild(former)
+		c.AwaitHealthy()
+	}
+	c.Node("a").Kill()
+	c.Await("a failover", func(s api.Status) bool { return s.Open && s.Primary != "a" })
 }
 
 func TestTypoOnAWitness(t *testing.T) {

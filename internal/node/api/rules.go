@@ -49,11 +49,14 @@ func ruleDifference(primary, standby []string) string {
 	return ""
 }
 
-// describeEdits warns of edits that wait for a reload. A restart of Postgres does not apply them.
+// describeEdits warns of edits that are not in force. A restart of Postgres does not apply them.
 func (s *Status) describeEdits(answers []*Local) {
 	for _, l := range answers {
 		if l != nil && l.PendingReload {
 			s.PendingReload = append(s.PendingReload, string(l.Node))
+		}
+		if l != nil && len(l.PendingAgentRestart) > 0 {
+			s.Warnings = append(s.Warnings, "node.yaml on "+string(l.Node)+" has changes that wait for a restart of its agent: "+strings.Join(l.PendingAgentRestart, ", "))
 		}
 	}
 	if len(s.PendingReload) > 0 {

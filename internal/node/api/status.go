@@ -68,7 +68,8 @@ type Local struct {
 	Settings reconfig.SettingsStatus `json:"settings,omitzero"`
 	OwnRules *[]string               `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
 
-	PendingReload bool `json:"pending_reload,omitempty"` // its node.yaml has valid settings or rules that are not in force
+	PendingReload       bool     `json:"pending_reload,omitempty"`        // its node.yaml has valid settings or rules that are not in force
+	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
 

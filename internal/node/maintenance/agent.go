@@ -1,8 +1,10 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -13,10 +15,12 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
-// dialAgent connects to an admin socket, and says who listens there.
-func dialAgent(ctx context.Context, socket string) (conn *net.UnixConn, peer *unix.Ucred, err error) {
+// dialLocal connects to a Unix socket, and says who listens there.
+func dialLocal(ctx context.Context, socket string) (conn *net.UnixConn, peer *unix.Ucred, err error) {
 	if conn, err = (&net.Dialer{}).DialUnix(ctx, "unix", nil, &net.UnixAddr{Net: "unix", Name: socket}); err != nil {
 		return nil, nil, err
 	}
@@ -38,7 +42,7 @@ func ConfigInForce(ctx context.Context, file string) *config.Node {
 	if run == "" {
 		return nil
 	}
-	conn, peer, err := dialAgent(ctx, api.AdminSocket(run))
+	conn, peer, err := dialLocal(ctx, api.AdminSocket(run))
 	if err != nil {
 		return nil
 	}
@@ -60,9 +64,23 @@ func ConfigInForce(ctx context.Context, file string) *config.Node {
 	return nil
 }
 
+// CheckNoPostgres finds this node's Postgres by its socket, where postgres.data no longer leads to it.
+func CheckNoPostgres(ctx context.Context, c *config.Node) error {
+	self, _ := c.Self()
+	_, port := process.SplitAddress(self.Postgres)
+	conn, peer, err := dialLocal(ctx, postmaster.SocketPath(c.Run, port))
+	if err != nil {
+		return nil //nolint:nilerr // nothing listens
+	}
+	_ = conn.Close()
+	dir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", peer.Pid))
+	return c.At("postgres.data", fmt.Errorf("this node's Postgres (pid %d) still runs in %s: change the path back, and run `holdfast node stop` before you move the directory",
+		peer.Pid, cmp.Or(dir, "another directory")))
+}
+
 // openAgent returns a pidfd of the process that listens on socket.
 func openAgent(ctx context.Context, socket string) (int, error) {
-	conn, peer, err := dialAgent(ctx, socket)
+	conn, peer, err := dialLocal(ctx, socket)
 	if err != nil {
 		return 0, err
 	}

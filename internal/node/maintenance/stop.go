@@ -70,6 +70,9 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 	if err := guard.StopPostgres(context.WithoutCancel(ctx), o, fastStopWithin); err != nil {
 		return err
 	}
+	if err := CheckNoPostgres(ctx, o.Config); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, archiveWithin)
 	defer cancel()
 	if err := node.ArchiveAfterStop(ctx, o.Config, last, member(last, o.Config.Node)); err != nil {

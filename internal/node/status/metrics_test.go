@@ -22,7 +22,7 @@ var alarmExample = alarm.Define("example")
 func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	var log bytes.Buffer
 	p := &process.Process{Config: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, Alarms: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
-	a := &Reporter{proc: p, store: &store.Store{}, obs: observe.New("n", p.Config.State, p.Alarms, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil), PendingReload: func() bool { return false },
+	a := &Reporter{proc: p, store: &store.Store{}, obs: observe.New("n", p.Config.State, p.Alarms, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil), PendingEdits: func() (bool, []string) { return false, nil },
 		Certificates: func() []api.Certificate { return nil }, Flushing: func() bool { return false }, RecoveryAbandoned: func() string { return "" }}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
 		a.proc.Alarms.Set(alarmExample, step.text)

@@ -47,7 +47,7 @@ type Sources struct {
 
 	Certificates      func() []api.Certificate
 	Collations        func() []collation.Use
-	PendingReload     func() bool
+	PendingEdits      func() (reload bool, restart []string)
 	Flushing          func() bool   // a restartpoint for a major upgrade is running
 	RecoveryAbandoned func() string // why the last recovery was rolled back
 }
@@ -87,7 +87,7 @@ func (r *Reporter) Local() api.Local {
 	if r.Notifications != nil {
 		r.Notifications.describe(&l)
 	}
-	if l.PendingReload = r.sources.PendingReload(); r.inst != nil {
+	if l.PendingReload, l.PendingAgentRestart = r.sources.PendingEdits(); r.inst != nil {
 		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
