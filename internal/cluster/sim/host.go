@@ -262,6 +262,9 @@ func (n *node) do(e cluster.Effect) {
 	case cluster.CommitRecovery:
 		n.commitRecovery(x.ID)
 	case cluster.Send:
+		if r, ok := x.Message.(cluster.Report); ok {
+			n.reported = r.Epoch
+		}
 		n.send(x.To, x.Message)
 	case cluster.ProbeLink:
 		n.probeLink(x)

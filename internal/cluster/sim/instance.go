@@ -222,10 +222,14 @@ func (n *node) startPrimary(x cluster.StartPrimary) {
 	if p.permit.there {
 		p.permit.open = false
 	}
+	reported := n.reported
 	n.longOp(x.ID, n.startTime(0.2), func() cluster.Done {
 		p.starting = false
 		if !p.exists || n.diskFull || n.dba.cannotStart {
 			return n.withLook(false, "it cannot start")
+		}
+		if n.reported != reported {
+			n.w.fail("%s comes up as a primary after its report to the election of epoch %d", n.id, n.reported)
 		}
 		n.halt()
 		p.durable = len(p.wal)

@@ -159,6 +159,11 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 		}
 		w.truth.spent = max(w.truth.spent, now.Timeline)
 	}
+	for _, r := range rest {
+		if old.Electing() && r.Epoch != old.Epoch {
+			w.fail("the election of epoch %d rests on a report of %s from epoch %d", old.Epoch, r.Member.Node, r.Epoch)
+		}
+	}
 	x := w.find(now.Primary.Node)
 	if x.pg.inc != now.Primary.Incarnation || !x.pg.exists {
 		return // it was wiped meanwhile: the next election will see

@@ -167,6 +167,8 @@ type node struct {
 	witness bool
 	reader  bool
 
+	reported cluster.Epoch // the last election to which it has sent its position
+
 	up          bool
 	boot        uint64
 	frozen      bool // everything on the host stands still
