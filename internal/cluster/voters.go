@@ -47,6 +47,9 @@ func (m *machine) startVoter(id uint64, fresh bool) {
 }
 
 func (m *machine) voterTick() {
+	if n, _ := m.cluster.Node(m.cfg.Self); n.Voter != 0 && n.Voter != m.disk.Voter && !m.voter.joining && m.voter.id != m.voter.fresh {
+		m.rejoin() // these files are from before their voter was replaced
+	}
 	switch {
 	case m.voter.asking:
 		for _, p := range m.cfg.Peers {
@@ -71,7 +74,8 @@ func (m *machine) hello(from NodeID, h Hello) {
 	if m.known {
 		r.Learners = m.cluster.Learners()
 	}
-	if p := m.peer(from); p != nil && p.voterID == h.Voter {
+	n, _ := m.cluster.Node(from) // a replaced voter would get the requests for its successor, so it is compared with that
+	if p := m.peer(from); p != nil && (p.voterID == h.Voter || p.voterID == n.Voter) {
 		r.Index = p.voterIdx
 	}
 	m.emit(Send{To: from, Message: r})
@@ -88,10 +92,7 @@ func (m *machine) remember(from NodeID, r Remember) {
 		return
 	}
 	if r.Index > m.disk.VoterIndex {
-		m.mark(MarkVoterBehind)
-		m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter. "+
-			"If most members have this alarm, none can: stop their agents, and run `holdfast cluster recover` on a member without it")
-		m.voter.asking, m.voter.joining = false, true
+		m.rejoin()
 		return
 	}
 	if !slices.Contains(m.voter.heard, from) {
@@ -105,6 +106,14 @@ func (m *machine) remember(from NodeID, r Remember) {
 	if m.enoughRemember() {
 		m.startVoter(m.disk.Voter, false)
 	}
+}
+
+// rejoin gives up the voter on disk, and asks to be admitted under a new ID.
+func (m *machine) rejoin() {
+	m.mark(MarkVoterBehind)
+	m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter. "+
+		"If most members have this alarm, none can: stop their agents, and run `holdfast cluster recover` on a member without it")
+	m.voter.asking, m.voter.joining = false, true
 }
 
 // enoughRemember reports whether a majority of the voters has answered, counting this node.

@@ -110,6 +110,8 @@ func (w *World) applyProcess(f Fault, n, primary *node) {
 		}
 		n.wipe()
 		w.after(f.For, func() { n.powerOn(w.rnd.between(100, 500)) })
+	case "late-mount":
+		w.mountLate(n, f.For)
 	case "kill-agent":
 		if n.alive {
 			n.restartAgent(w.rnd.between(50, int(f.For)))
@@ -375,6 +377,23 @@ func (w *World) lie(n *node, d ms) {
 	n.pg.truncate(low - 1 - w.rnd.n(3))
 	w.truth.liars[m] = true
 	w.after(d, func() { n.powerOn(100) })
+}
+
+// mountLate starts a host with empty disks, and later puts its former voter's files back.
+func (w *World) mountLate(n *node, after ms) {
+	if !w.mayLose(n) || !w.votes(n) {
+		return
+	}
+	former := n.voter
+	n.wipe()
+	n.powerOn(100)
+	w.after(after, func() {
+		if n.up && w.votes(n) && w.mayLose(n) {
+			n.voter, n.disk.Voter = former, former.id
+			n.stopAgent()
+			n.on(onHost, 100, n.startAgent)
+		}
+	})
 }
 
 // rollbackVoter restores a voter's files to before what all others remember.

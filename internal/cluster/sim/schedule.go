@@ -59,6 +59,8 @@ var kinds = []struct {
 	{"standbys-down", 5}, {"lose-slot", 1}, {"leave", 1}, {"join", 1}, {"transfer", 2}, {"second-failover", 5},
 }
 
+func isFirewall(seed uint64) bool { return seed%21 == 2 }
+
 // Generate makes the schedule of a seed.
 func Generate(seed uint64) Schedule {
 	if seed%7 == 4 {
@@ -67,7 +69,7 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 6 {
 		return generateUpgrade(seed)
 	}
-	if seed%21 == 2 {
+	if isFirewall(seed) {
 		return generateFirewall(seed)
 	}
 	if isStorm(seed) {

@@ -46,6 +46,7 @@ type Store struct {
 	mu         sync.Mutex
 	voter      *quorum.Node
 	voterID    uint64
+	wanted     cluster.StartVoter // the first request for the newest ID
 	opening    bool
 	openedWith time.Duration // the voter's ExtraTime
 	system     string
@@ -329,13 +330,18 @@ func (s *Store) StartVoter(e cluster.StartVoter) {
 		patience = s.proc.Timing.RaftPatience()
 	}
 	s.patience.Store(int64(patience))
-	s.reopen(e.Voter, e.Fresh)
-}
-
-// reopen replaces the running voter if it has another ID or other timeouts.
-func (s *Store) reopen(id uint64, fresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if e.Voter != s.wanted.Voter {
+		s.wanted = e
+	}
+	s.reopen()
+}
+
+// reopen replaces the running voter if it has another ID or other timeouts. The caller holds mu.
+func (s *Store) reopen() {
+	id := s.wanted.Voter
+	fresh := s.wanted.Fresh && id != s.voterID
 	upToDate := s.voter != nil && s.voterID == id && s.openedWith == s.ExtraTime()
 	if s.opening || upToDate {
 		return
@@ -355,10 +361,9 @@ func (s *Store) reopen(id uint64, fresh bool) {
 		}
 		s.UseVoter(n, id)
 		s.mu.Lock()
-		s.opening = false
-		s.mu.Unlock()
-		if s.running.Err() == nil {
-			s.reopen(id, false) // the timeouts may have changed meanwhile
+		defer s.mu.Unlock()
+		if s.opening = false; s.running.Err() == nil {
+			s.reopen() // the ID or the timeouts may have changed meanwhile
 		}
 	})
 }

@@ -48,6 +48,35 @@ func TestNewLeaderReportsTheVoters(t *testing.T) {
 	}
 }
 
+func TestVoterIsReplacedWhileItOpens(t *testing.T) {
+	c := quorumtest.NewNodes(t, 3, 0, quorum.DefaultTimers())
+	s := storeOf(t, c, 0)
+	opened := make(chan cluster.StartVoter)
+	s.OpenVoter = func(id uint64, fresh bool, _ []quorum.Voter) (*quorum.Node, error) {
+		opened <- cluster.StartVoter{Voter: id, Fresh: fresh}
+		return c.Node(int(id % 100)), nil
+	}
+	old, next := cluster.StartVoter{Voter: 101}, cluster.StartVoter{Voter: 102, Fresh: true}
+	expect := func(want cluster.StartVoter) {
+		t.Helper()
+		select {
+		case got := <-opened:
+			if got != want {
+				t.Errorf("opened %+v, want %+v", got, want)
+			}
+		case <-time.After(time.Minute):
+			t.Fatalf("%+v was not opened", want)
+		}
+	}
+	s.StartVoter(old)
+	s.StartVoter(next)
+	expect(old)
+	expect(next)
+	s.proc.Timing.Stall = time.Second
+	s.StartVoter(cluster.StartVoter{Voter: next.Voter, Patient: true})
+	expect(cluster.StartVoter{Voter: next.Voter}) // other timeouts must not empty the log again
+}
+
 func TestLogForAFormerVoterGivesNoVote(t *testing.T) {
 	c := quorumtest.NewNodes(t, 3, 1, quorum.DefaultTimers())
 	c.Replace(2, 3)
