@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
 
 // withRolling adds --rolling to the restart command.
@@ -71,8 +72,13 @@ func newNodeStopCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			roster, _ := membership.Load(o.Config) // usable after an error
+			unannounced := len(roster.Members()) > 1 && !agentRuns(cmd.Context(), o.Config) && maintenance.PostgresRuns(o.Config)
 			if err := maintenance.StopNode(cmd.Context(), o, env.Stdout); err != nil {
 				return infraError(err)
+			}
+			if unannounced {
+				fmt.Fprintln(env.Stdout, "Warning: no agent runs, so the other members take this for a failure, and writes may pause. Next time, start the agent first.")
 			}
 			_, err = fmt.Fprintf(env.Stdout, "Node %s is stopped.\n", o.Config.Node)
 			return err

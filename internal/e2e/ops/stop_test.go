@@ -38,6 +38,11 @@ func TestNodeStopWaitsForARestartingAgent(t *testing.T) {
 	if text := primary.Run("node", "stop").String(); !strings.Contains(text, "Switched over to "+standby.Name) {
 		t.Fatal(text)
 	}
+	standby.StopAgent()
+	expectOutput(t, standby, 0, "no agent runs", "node", "stop")
+	if text := standby.MustRun("node", "stop"); strings.Contains(text, "Warning") {
+		t.Errorf("with nothing left to stop: %s", text)
+	}
 }
 
 func TestNodeStopSaysWhatIsLeft(t *testing.T) {

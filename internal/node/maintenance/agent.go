@@ -15,7 +15,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
@@ -62,6 +64,12 @@ func ConfigInForce(ctx context.Context, file string) *config.Node {
 		return c
 	}
 	return nil
+}
+
+// PostgresRuns reports whether a server uses the node's data directory.
+func PostgresRuns(c *config.Node) bool {
+	self, _ := c.Self()
+	return !self.Witness && len(proc.InDataDir(fileops.ResolveSymlinks(c.Postgres.Data))) > 0
 }
 
 // CheckNoPostgres finds this node's Postgres by its socket, where postgres.data no longer leads to it.

@@ -39,6 +39,9 @@ const (
 // and Postgres. The agent goes first, because it would restart Postgres.
 func StopNode(ctx context.Context, o process.Options, progress io.Writer) error {
 	if _, err := os.Stat(o.Config.Run); errors.Is(err, fs.ErrNotExist) {
+		if PostgresRuns(o.Config) {
+			return o.Config.At("run", fmt.Errorf("%s does not exist, but Postgres runs in %s: if you have changed this path, change it back until the node is stopped", o.Config.Run, o.Config.Postgres.Data))
+		}
 		return nil // nothing has run since the host booted
 	}
 	var raft unix.Stat_t // root must not take over the files of an unprivileged agent
