@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
@@ -127,6 +128,12 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	cleanups = append(cleanups, stopAdmin)
 	if err := guard.Await(p.Config.Run); err != nil {
 		return err
+	}
+	if a.inst != nil && a.inst.OnAnotherPort() {
+		a.Log.Info("restarting Postgres, because its port has changed")
+		if err := a.inst.StopCleanly(ctx, postmaster.FastStopTimeout); err != nil {
+			a.Log.Warn("cannot stop Postgres cleanly", "err", err)
+		}
 	}
 	stopHealth, err := server.ListenHealth(p, a.obs, a.store, a.status)
 	if err != nil {

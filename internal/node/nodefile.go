@@ -60,12 +60,19 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		} else {
 			r.Alarms.Set(checker.AlarmConfigInvalid, invalid)
 		}
-		atStart = slices.DeleteFunc(atStart, func(key string) bool { return err != nil || key == "members" }) // the cluster state has the members
+		atStart = slices.DeleteFunc(atStart, func(key string) bool { return err != nil || key == "members" && !r.membersMatter(next) })
 		r.pendingRestart.Store(&atStart)
 		r.mu.Lock()
 		r.pending.Store(err == nil && len(r.configLocked().Differs(r.reloaded(next))) > 0)
 		r.mu.Unlock()
 	}
+}
+
+// membersMatter reports whether a start would use the edited members. Once a member has joined or left, only a node's own entry counts.
+func (r *reloader) membersMatter(next *config.Node) bool {
+	now, _ := r.Config.Self()
+	edited, _ := next.Self()
+	return edited != now || r.Roster.Current().Version == 0
 }
 
 func (r *reloader) pendingEdits() (reload bool, restart []string) {

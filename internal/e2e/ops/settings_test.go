@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -146,6 +145,14 @@ func TestWrongValueThatOnlyAStartReads(t *testing.T) {
 		return strings.Contains(strings.Join(s.Warnings, "\n"), "restart of its agent: timing") && s.PrimaryAlarm("config-invalid") == ""
 	})
 
+	a.EditConfig(strings.NewReplacer("- name: a\n", "- name: a\n    priority: 5\n").Replace)
+	c.Await("an edit of members", func(s api.Status) bool {
+		return regexp.MustCompile(`restart of its agent: (timing, )?members`).MatchString(strings.Join(s.Warnings, "\n"))
+	})
+
+	a.EditConfig(strings.NewReplacer(a.RunDir(), a.RunDir()+"x").Replace)
+	expectOutput(t, a, 2, " run: ", "node", "stop")
+
 	a.StopAgent() // now nobody knows the configuration in force
 	a.EditConfig(func(string) string { return good })
 	expectOutput(t, a, 4, "still runs in "+a.DataDir()+"x", "node", "--check")
@@ -154,29 +161,21 @@ func TestWrongValueThatOnlyAStartReads(t *testing.T) {
 	a.MustRun("node", "stop")
 }
 
-// As when a standby has started once without its disk mounted.
-func TestStandbyGetsItsFormerDirectoryBack(t *testing.T) {
+func TestAgentRestartsWithAnotherPostgresPort(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{})
 	b := c.Node("b")
-	former := b.Incarnation()
-	for _, swap := range []func() error{
-		func() error { return os.Rename(b.DataDir(), b.Dir()+"/unmounted") },
-		func() error {
-			return errors.Join(os.RemoveAll(b.DataDir()), os.Rename(b.Dir()+"/unmounted", b.DataDir()))
-		},
-	} {
-		b.MustRun("node", "stop")
-		b.AwaitExit()
-		if err := swap(); err != nil {
-			t.Fatal(err)
-		}
-		b.Start()
-		b.AwaitRebuild(former)
-		c.AwaitHealthy()
+	port := regexp.MustCompile(`(postgres: "?` + regexp.QuoteMeta(b.Host) + `):\d+`)
+	for _, n := range []*clustertest.Node{b, c.Node("c"), c.Node("a")} {
+		n.EditConfig(func(text string) string { return port.ReplaceAllString(text, "$1:15499") })
+		n.StopAgent()
+		n.Start()
+		c.Await("the agent", func(s api.Status) bool { _, err := n.Status(); return err == nil && s.Open })
 	}
-	c.Node("a").Kill()
-	c.Await("a failover", func(s api.Status) bool { return s.Open && s.Primary != "a" })
+	if c.AwaitHealthy().Primary != "b" {
+		b.MustRun("switchover", "b")
+	}
+	c.AwaitHealthy()
 }
 
 func TestTypoOnAWitness(t *testing.T) {

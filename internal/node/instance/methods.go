@@ -44,6 +44,7 @@ func (i *Instance) AsPostgres(fn func() error) error { return i.env.User.As(fn) 
 // The server.
 
 func (i *Instance) Major() int                                     { return i.env.Major }
+func (i *Instance) OnAnotherPort() bool                            { return i.postmaster.OnAnotherPort() }
 func (i *Instance) ServerPID() int                                 { return i.postmaster.ServerPID() }
 func (i *Instance) LastCrash() *postmaster.Crash                   { return i.postmaster.LastCrash() }
 func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.Connect(ctx) }

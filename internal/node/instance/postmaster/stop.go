@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -67,6 +68,17 @@ func (pm *Postmaster) Stop(ctx context.Context, x cluster.StopPostgres, old *wor
 	// Stop anything that a cancelled task started, and wait for orphans.
 	err := pm.Terminate(ctx, 0)
 	return errors.Join(err, pm.AwaitOrphans(ctx))
+}
+
+// OnAnotherPort reports whether an earlier agent started the running server with another port. This agent could not reach it.
+func (pm *Postmaster) OnAnotherPort() bool {
+	s := pm.Current()
+	if s == nil || !s.Managed {
+		return false
+	}
+	_, rest, found := strings.Cut(s.Title, " -c port=")
+	port, _, _ := strings.Cut(rest, " ")
+	return found && port != strconv.Itoa(pm.Port)
 }
 
 // keepWAL stops the shutdown checkpoint from removing WAL. A deposed primary needs the last
