@@ -36,7 +36,8 @@ func adminCmds(env Env) []*cobra.Command {
 		simple("fence NODE", "Stop Postgres on a node and keep it stopped", "Stop Postgres on NODE until `holdfast unfence`, even across agent restarts and reboots.\n\n"+
 			"Fencing the primary stops all writes and causes no failover: run `holdfast switchover` first.\n"+
 			"The command asks for confirmation in that case, but only on a terminal.\n"+
-			"A fenced standby leaves the synchronous standbys after timing.remove.\n\n"+
+			"A fenced standby leaves the synchronous standbys after timing.remove. If too few are left,\n"+
+			"commits wait: for timing.degrade in mode preferred. `holdfast node stop` avoids that wait.\n\n"+
 			"To stop Postgres on every member, use `holdfast cluster stop`.", cluster.Fence, "", fenced),
 		simple("unfence NODE", "Start Postgres on a fenced node", "Start Postgres on NODE in its current role. A standby is rewound first if it has diverged.", cluster.Unfence, "Unfenced. Follow the startup with `holdfast status`."),
 		simple("reinit NODE", "Rebuild a standby from the primary", "Make the data directory of NODE a new copy of the primary. Every page is compared, and only\n"+

@@ -66,7 +66,7 @@ func (m *machine) restartObstacle(onlyAtStart bool) string {
 // ownProblem includes a swapped directory, which acknowledges commits but does not report in an election.
 func (m *machine) ownProblem() string {
 	if m.pg.Upstream != "" && m.disk.Incarnation != m.pg.Incarnation {
-		return "its data directory was replaced by another one, and must be rebuilt"
+		return "its data directory was replaced by another one; if no rebuild begins, run `holdfast reinit`"
 	}
 	return m.pg.Problem
 }

@@ -128,8 +128,8 @@ var table = map[string]Rule{
 	"cannot-lead":    critical(writesStop, "Read postgres.log on that member.").causedBy("disk", "start-failed"),
 	"replay-stalled": warning("A failover to this standby would be slow, and its readers see old data.", readText).blocks(failover).causedBy("disk"),
 	"replay-broken":  warning(oneCopyLess, "None. The standby is recloned when that is safe.").causedBy("disk"),
-	"amnesiac": critical("This member has lost WAL that it had flushed. The other members may hold the only copy.", "After restoring a snapshot, follow docs/cluster/images.md.").aboutData().
-		orDiscard("Otherwise replace its disk."),
+	"amnesiac": critical("The member that the text names has lost WAL that it had flushed. The others may hold the only copy.", "After restoring a snapshot, follow docs/cluster/images.md.").aboutData().
+		orDiscard("Otherwise replace that member's disk."),
 	"voter-behind":     warning("This member does not vote for now.", "None while the cluster accepts writes. Otherwise, do what the text says."),
 	"wait-cancelled":   warning("Some commits returned before a standby had them. A failover at that time could have lost them.", "Treat those commits as unknown. Drivers cancel a commit that outlasts their timeout.").aboutData(),
 	"duplicate-name":   critical("A stranger may be acknowledging commits, so a failover could lose them.", "Look for a copy of a host, or a stolen certificate.").aboutData(),
