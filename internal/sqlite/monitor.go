@@ -73,7 +73,7 @@ type monitor struct {
 	confirmed  time.Time // when the epoch was last known to be the newest
 	announced  time.Time // when a heartbeat was last stored
 	moved      time.Time // when a long transfer last made progress
-	starved    time.Time // when Litestream last stood still for want of disk or memory
+	starved    time.Time // when Litestream last stood still for want of CPU, disk or memory
 	reading    time.Time // when the sample that is under way began; zero if none is
 	advanced   time.Time // when txid last grew
 	inspected  time.Time // when a snapshot's structure was last checked
@@ -363,7 +363,7 @@ func (m *monitor) healthAt(now time.Time) Health {
 		case blocked > 0:
 			cause = errors.New("a read of the database waits for the disk")
 		case now.Sub(m.starved) < lag:
-			cause = errors.New("the host's disk or memory is too busy for the uploads")
+			cause = errors.New("the host's CPU, disk or memory is too busy for the uploads")
 		case m.txid == 0:
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}

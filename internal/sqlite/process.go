@@ -66,8 +66,8 @@ func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
 		return nil, err
 	}
 	fmt.Fprintln(pipe, cmd.Process.Pid)
-	if levels, raised := priority.Current(); raised { // without privileges, uploads then come before the application
-		priority.Lower(cmd.Process.Pid, levels.Initial)
+	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
+		priority.Lower(cmd.Process.Pid, priority.Level{Nice: levels.Supervised.Nice, OOMScore: levels.Initial.OOMScore})
 	}
 	p := &process{pid: cmd.Process.Pid, exited: make(chan struct{})}
 	p.end = func(ctx context.Context, grace time.Duration) {

@@ -40,8 +40,8 @@ func (w *stallWatch) progressed(now time.Time) {
 	w.progress, w.contact, w.answered, w.refused = now, time.Time{}, false, false
 }
 
-// starved records whether Litestream waits for the disk or for memory, and reports whether it did so at
-// the look before too. That counts as progress: a new process would need more of both.
+// starved records whether Litestream waits for a CPU, the disk or memory, and reports whether it did so at
+// the look before too. That counts as progress: a new process would need more of them.
 func (w *stallWatch) starved(blocked bool, now time.Time) bool {
 	starved := blocked && w.blocked
 	if w.blocked = blocked; starved {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 const (
@@ -38,11 +38,13 @@ type probeResult struct {
 type uploader struct {
 	*monitor
 	stall  stallWatch
+	cpu    cpuWatch
 	synced chan syncResult
 	staged chan struct{}
 	probed chan probeResult
 
 	due, busy, staging bool
+	hurried            bool               // Litestream has our priority
 	refused            bool               // the bucket refused the last request
 	retry, last        time.Time          // the earliest next request, and the last one
 	cut                dbfile.WALPosition // at the last request
@@ -54,6 +56,7 @@ type uploader struct {
 
 func (m *monitor) upload(ctx context.Context) {
 	u := &uploader{monitor: m, due: true, synced: make(chan syncResult, 1), staged: make(chan struct{}, 1), probed: make(chan probeResult, 16)}
+	defer u.hurry(false)
 	var retry <-chan time.Time
 	for interval, poll := time.Tick(m.p.Interval), time.Tick(uploadPoll); ; {
 		if u.due && !u.busy && !u.stall.down(time.Now()) && !time.Now().Before(u.retry) {
@@ -119,6 +122,7 @@ func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
 
 func (u *uploader) finish(r syncResult) {
 	u.busy = false
+	u.hurry(false)
 	u.p.updateSeal()
 	var leftOut bool
 	u.update(func() {
@@ -169,9 +173,13 @@ func (u *uploader) supervise(ctx context.Context) {
 			}
 		})
 	}
-	if u.stall.starved(hasThreadIn(int(u.p.litestreamPID.Load()), waitsForHost), now) {
+	pid := int(u.p.litestreamPID.Load())
+	noCPU := u.cpu.lacks(pid, now)
+	starved := u.stall.starved(noCPU || hasThreadIn(pid, waitsForHost), now)
+	if starved {
 		u.update(func() { u.starved = now })
 	}
+	u.hurry(starved && noCPU)
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
 		u.staging, u.cut = true, wal
 		go func() {
@@ -195,26 +203,20 @@ func (u *uploader) supervise(ctx context.Context) {
 	}
 }
 
+// hurry lends our priority to a Litestream that stands still for want of a CPU. That lasts only
+// until the next poll finds it running, so that a snapshot does not push the application aside.
+func (u *uploader) hurry(on bool) {
+	if on != u.hurried {
+		u.hurried = on
+		priority.Lend(int(u.p.litestreamPID.Load()), on)
+	}
+}
+
 func (u *uploader) probe(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	began := time.Now()
 	offer(u.probed, probeResult{began, u.p.replica.Probe(ctx, name)})
-}
-
-// The states of a thread, as /proc names them.
-const (
-	waitsForHost = "D" // for the disk or for memory
-	running      = "R" // or waiting for a CPU
-)
-
-// hasThreadIn reports whether a thread of the process is in one of the states.
-func hasThreadIn(pid int, states ...string) bool {
-	threads, _ := procfs.AllThreads(pid)
-	return slices.ContainsFunc(threads, func(thread procfs.Proc) bool {
-		stat, _ := thread.Stat()
-		return slices.Contains(states, stat.State)
-	})
 }
 
 // transferred returns the bytes that Litestream has read and written, sockets included, or 0 if the kernel does not say.

@@ -135,6 +135,8 @@ type host struct {
 	cmd    *exec.Cmd
 	exited chan struct{}
 	log    string
+
+	unprivileged bool // holdfast may not raise a priority, as in a container
 }
 
 func (s *site) host() *host {
@@ -166,6 +168,9 @@ func (h *host) reconnect()                           { h.route.Store(nil) }
 
 func (h *host) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, cmp.Or(h.program, testbin.Build(h)), append([]string{"sqlite"}, args...)...)
+	if h.unprivileged && os.Geteuid() == 0 {
+		cmd = exec.CommandContext(ctx, "setpriv", append([]string{"--bounding-set=-sys_nice", "--inh-caps=-sys_nice"}, cmd.Args...)...)
+	}
 	cmd.Env, cmd.SysProcAttr = h.env, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd
 }

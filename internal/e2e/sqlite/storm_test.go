@@ -34,18 +34,64 @@ func (h *host) processes() []int {
 	return tree
 }
 
-// The application starts 100 busy processes in a container with half a CPU. It must only get slow.
-func TestBusyApplicationKeepsItsLease(t *testing.T) {
+// As in a container, holdfast cannot raise itself and lowers the application instead.
+// A Litestream that stayed above it would take nine tenths of a CPU for each snapshot.
+func TestLitestreamHasTheApplicationsPriority(t *testing.T) {
+	h := onS3(t, s3test.Start).host()
+	h.unprivileged = true
+	h.insert("a").automatic("--exec=exec sleep 600").healthy()
+	nice := map[string]int{}
+	h.await("the application", func() bool {
+		for _, pid := range h.processes() {
+			p, _ := procfs.NewProc(pid)
+			name, _ := p.Comm()
+			name, _, _ = strings.Cut(name, "-") // a version may follow
+			nice[name] = priority.Of(pid).Nice
+		}
+		_, started := nice["sleep"]
+		return started
+	})
+	if nice["litestream"] != nice["sleep"] {
+		t.Errorf("the nice values are %v", nice)
+	}
+}
+
+// busyApplication starts two hosts whose application runs so many busy processes while the file trigger exists.
+func busyApplication(t *testing.T, busy int, unprivileged bool) (g *group, trigger string) {
 	testenv.SkipUnlessLong(t)
-	g := &group{site: aloneOnS3(t, s3test.Start), log: t.TempDir() + "/commits"}
+	g = &group{site: aloneOnS3(t, s3test.Start), log: t.TempDir() + "/commits"}
 	g.check(os.WriteFile(g.log, nil, 0o600))
-	trigger := t.TempDir() + "/storm"
-	storm := fmt.Sprintf(`--exec=(until [ -e %s ]; do sleep 0.1; done; for i in $(seq 100); do (while [ -e %[1]s ]; do :; done) & done) & `, trigger)
+	trigger = t.TempDir() + "/storm"
+	storm := fmt.Sprintf(`--exec=(until [ -e %s ]; do sleep 0.1; done; for i in $(seq %d); do (while [ -e %[1]s ]; do :; done) & done) & `, trigger, busy)
 	for range 2 {
 		h := g.host()
-		h.env = append(h.env, "COMMIT_LOG="+g.log)
+		h.env, h.unprivileged = append(h.env, "COMMIT_LOG="+g.log), unprivileged
 		g.hosts = append(g.hosts, h.automatic(storm+strings.TrimPrefix(h.writer(), "--exec=")))
 	}
+	return g, trigger
+}
+
+// Without privileges, Litestream waits for a CPU as the application does. Uploads may lag, but nothing is restarted.
+func TestBusyApplicationWithoutPrivileges(t *testing.T) {
+	g, trigger := busyApplication(t, 300*runtime.NumCPU(), true)
+	primary := g.settled()
+	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...) // one cgroup, whose quota is never reached
+	g.check(os.WriteFile(trigger, nil, 0o600))
+	for began := time.Now(); time.Since(began) < testenv.StormLength(); time.Sleep(time.Second) {
+		if strings.Contains(primary.output(), "Litestream makes no progress") {
+			t.Fatalf("Litestream was restarted after %v", time.Since(began))
+		}
+	}
+	g.check(os.Remove(trigger))
+	g.settled()
+	if commits := g.commits(); commits[0].pid != commits[len(commits)-1].pid {
+		t.Error("the application was restarted")
+	}
+}
+
+// The application starts 100 busy processes in a container with half a CPU. It must only get slow.
+func TestBusyApplicationKeepsItsLease(t *testing.T) {
+	g, trigger := busyApplication(t, 100, false)
 	primary := g.settled()
 	for _, pid := range primary.processes() { // so that a lack of memory cannot stop holdfast or its guard
 		p, err := procfs.NewProc(pid)

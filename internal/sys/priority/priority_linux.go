@@ -48,18 +48,53 @@ func Precede() (end func()) {
 	}
 }
 
-// Ordinary runs long work of this goroutine at the priority that the process had before Raise.
+// idleThreads hands work to the threads that Ordinary has lowered. They are kept, because only
+// privileges could raise one again, and its end would send its children their parent-death signal.
+var idleThreads = make(chan func())
+
+// Ordinary runs long work at the priority of the supervised programs, and waits for it.
 // The Go runtime may wait for that thread, so it suits only a process whose deadlines are seconds.
 func Ordinary(work func()) {
-	if l, raised := Current(); raised {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		thread := unix.Gettid()
-		before := Of(thread).Nice
-		_ = unix.Setpriority(unix.PRIO_PROCESS, thread, l.Initial.Nice)
-		defer func() { _ = unix.Setpriority(unix.PRIO_PROCESS, thread, before) }()
+	l, raised := Current()
+	if !raised {
+		work()
+		return
 	}
-	work()
+	done := make(chan struct{})
+	job := func() {
+		_ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), l.Supervised.Nice)
+		work()
+		close(done)
+	}
+	select {
+	case idleThreads <- job:
+	default:
+		go serveLowered(job)
+	}
+	<-done
+}
+
+func serveLowered(job func()) {
+	runtime.LockOSThread()
+	if unix.Gettid() == os.Getpid() { // ps shows this thread's priority for the process, so leave it alone
+		go serveLowered(job)
+		select {}
+	}
+	for ; ; job = <-idleThreads {
+		job()
+	}
+}
+
+// Lend gives a supervised process group the nice value of this process, or takes it back.
+// Without privileges it does nothing.
+func Lend(group int, on bool) {
+	if l, raised := Current(); raised && group > 0 {
+		to := l.Supervised
+		if on {
+			to = l.Own
+		}
+		_ = unix.Setpriority(unix.PRIO_PGRP, group, to.Nice)
+	}
 }
 
 // Of returns the level of a process.

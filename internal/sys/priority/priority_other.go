@@ -8,6 +8,9 @@ func Raise(Neighbours) Levels { return Levels{} }
 // Lower does nothing on this system.
 func Lower(int, Level) {}
 
+// Lend does nothing on this system.
+func Lend(int, bool) {}
+
 // Renice does nothing on this system.
 func Renice(int) {}
 
