@@ -187,8 +187,8 @@ func Directory(ctx context.Context, cfg pgenv.Config, own pgconf.Own, mayAdopt b
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s (system identifier %s) was not created by this node: move it away or change postgres.data, and the node will clone the primary. "+
-		"First check that `state` is the right path, and is mounted. If the state directory was lost and this may be the only copy, see docs/cluster/disaster-recovery.md", dir, id)
+	return fmt.Errorf("%s (system identifier %s) was not created by this node: check that `state` is the right path, and is mounted. "+
+		"If the state directory was lost and this data may be the only copy, see docs/cluster/disaster-recovery.md. Otherwise move it away or change postgres.data, and the node will clone the primary", dir, id)
 }
 
 // checkSystemIdentifier refuses a data directory of another cluster. One of the same cluster
