@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
@@ -391,9 +393,12 @@ func TestShutdownBlocked(t *testing.T) {
 	must(t, syscall.Kill(pid, syscall.SIGSTOP))
 	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
 	must(t, p.Checkpoint(t.Context())) // else a slow disk may use the whole bound for it
-	id := p.next()
+	id, began := p.next(), time.Now()
 	p.begin(cluster.Shutdown{ID: id, Within: 5 * time.Second})
 	v := p.looks(t, "who holds it up", func(v cluster.Postgres) bool { return v.ShutdownBlocked != "" })
+	if after := time.Since(began); after < 2*time.Second {
+		t.Errorf("it counts as blocked after %v, which an ordinary stop can take", after)
+	}
 	if !strings.Contains(v.ShutdownBlocked, itoa(pid)) {
 		t.Errorf("it is said to be held up by %q, not by %d", v.ShutdownBlocked, pid)
 	}
@@ -403,6 +408,21 @@ func TestShutdownBlocked(t *testing.T) {
 	}
 	must(t, syscall.Kill(pid, syscall.SIGCONT))
 	p.stop(t, false)
+}
+
+func TestCancelledStartIsNoFailure(t *testing.T) {
+	t.Parallel()
+	board := alarm.NewBoard(slog.New(slog.DiscardHandler))
+	p := newNodes(t).node("a", func(c *instance.Config) { c.Alarms = board })
+	p.create(t)
+	for delay := time.Millisecond; delay < 300*time.Millisecond; delay += delay / 4 {
+		p.begin(cluster.StartPrimary{ID: p.next()})
+		time.Sleep(delay) // selects the step that is interrupted
+		p.stop(t, true)
+		if text := board.Active()["start-failed"]; text != "" {
+			t.Fatalf("stopped after %v: %s", delay, text)
+		}
+	}
 }
 
 // TestStartFails: the answer says what the server said.

@@ -99,7 +99,10 @@ func (lc *Lifecycle) start(ctx context.Context) error {
 	}
 	lc.PollNow()
 	if err := lc.awaitReady(ctx, s); err != nil {
-		_ = proc.Signal(s.Process, syscall.SIGQUIT)
+		if !s.HasExited() {
+			s.MarkStopping()
+			_ = proc.Signal(s.Process, syscall.SIGQUIT)
+		}
 		return err
 	}
 	return nil

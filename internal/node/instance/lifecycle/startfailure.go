@@ -70,7 +70,7 @@ func (sf *StartFailures) watch(s *postmaster.Server) {
 		case <-s.Exited:
 		}
 		log, whole := sf.serverLog.Tail(s)
-		neverReady := whole && !strings.Contains(log, "ready to accept") && !strings.Contains(log, "shutdown request")
+		neverReady := whole && !s.Stopping() && !strings.Contains(log, "ready to accept") && !strings.Contains(log, "shutdown request")
 		if neverReady || postmaster.StartupFailed.MatchString(log) {
 			sf.record(sf.serverLog.FatalMessage(s))
 		}

@@ -82,7 +82,7 @@ func (pm *Postmaster) watchCrash(s *Server, exit <-chan *unix.WaitStatus) {
 	switch {
 	case status != nil && status.Exited() && status.ExitStatus() == 0:
 		return
-	case status != nil && status.Signaled() && !s.stopSent.Load():
+	case status != nil && status.Signaled() && !s.Stopping():
 		k = kill{"postmaster", strconv.Itoa(s.PID), status.Signal()}
 	default:
 		var found bool

@@ -62,7 +62,7 @@ type Server struct {
 	SyncVerified atomic.Bool // commits are known to wait for the standbys in the SSN
 	NoXIDs       atomic.Bool // the last probe was refused a transaction ID
 
-	stopSent atomic.Bool // the agent is stopping it, and may kill it
+	stopBegan atomic.Pointer[time.Time] // nil until the agent stops it, and may kill it
 
 	Limits atomic.Pointer[pgconf.Limits] // nil until known
 	Zeroed atomic.Pointer[bool]          // see hasZeroedCatalog; nil until a login is refused

@@ -19,9 +19,16 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
+// MarkStopping records that the server's exit is the agent's doing.
+func (s *Server) MarkStopping() { s.stopBegan.CompareAndSwap(nil, new(time.Now())) }
+
+// Stopping reports whether the agent has begun to stop the server.
+func (s *Server) Stopping() bool { return s.stopBegan.Load() != nil }
+
 // Quit sends SIGQUIT to the running server.
 func (pm *Postmaster) Quit() {
 	if s := pm.Current(); s != nil {
+		s.MarkStopping()
 		pm.signalAll(s, syscall.SIGQUIT)
 	}
 }
@@ -103,7 +110,7 @@ func (pm *Postmaster) Terminate(ctx context.Context, fast time.Duration) error {
 		return nil
 	}
 	defer pm.SetBlocked("")
-	s.stopSent.Store(true)
+	s.MarkStopping()
 	if fast > 0 {
 		pm.keepWAL(s)
 		if err := pm.BeginFastStop(s, archivePatience(fast)); err != nil { // there may be no next primary to archive the rest
@@ -138,6 +145,8 @@ func archivePatience(fast time.Duration) time.Duration {
 // AwaitExit reports whether s exits in time, and meanwhile records which processes block the
 // stop.
 func (pm *Postmaster) AwaitExit(ctx context.Context, s *Server, within time.Duration) bool {
+	const ordinaryStop = 2 * time.Second
+	s.MarkStopping()
 	deadline, tick := time.NewTimer(within), time.NewTicker(250*time.Millisecond)
 	defer deadline.Stop()
 	defer tick.Stop()
@@ -150,7 +159,9 @@ func (pm *Postmaster) AwaitExit(ctx context.Context, s *Server, within time.Dura
 		case <-ctx.Done():
 			return false
 		case <-tick.C:
-			pm.SetBlocked(describeBlockers(proc.Children(pm.DataDir, s.PID)))
+			if time.Since(*s.stopBegan.Load()) >= ordinaryStop {
+				pm.SetBlocked(describeBlockers(proc.Children(pm.DataDir, s.PID)))
+			}
 		}
 	}
 }
