@@ -67,7 +67,7 @@ func startProcess(cmd *exec.Cmd, lock *os.File) (*process, error) {
 	}
 	fmt.Fprintln(pipe, cmd.Process.Pid)
 	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
-		priority.Lower(cmd.Process.Pid, priority.Level{Nice: levels.Supervised.Nice, OOMScore: levels.Initial.OOMScore})
+		priority.Lower(cmd.Process.Pid, levels.Initial)
 	}
 	p := &process{pid: cmd.Process.Pid, exited: make(chan struct{})}
 	p.end = func(ctx context.Context, grace time.Duration) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -34,9 +35,9 @@ func (h *host) processes() []int {
 	return tree
 }
 
-// As in a container, holdfast cannot raise itself and lowers the application instead.
-// A Litestream that stayed above it would take nine tenths of a CPU for each snapshot.
-func TestLitestreamHasTheApplicationsPriority(t *testing.T) {
+// As in a container, holdfast cannot raise itself. If it lowered the application instead,
+// a snapshot or any job in the container would take nine tenths of its CPU.
+func TestNothingIsLoweredWithoutPrivileges(t *testing.T) {
 	h := onS3(t, s3test.Start).host()
 	h.unprivileged = true
 	h.insert("a").automatic("--exec=exec sleep 600").healthy()
@@ -45,14 +46,15 @@ func TestLitestreamHasTheApplicationsPriority(t *testing.T) {
 		for _, pid := range h.processes() {
 			p, _ := procfs.NewProc(pid)
 			name, _ := p.Comm()
-			name, _, _ = strings.Cut(name, "-") // a version may follow
 			nice[name] = priority.Of(pid).Nice
 		}
 		_, started := nice["sleep"]
 		return started
 	})
-	if nice["litestream"] != nice["sleep"] {
-		t.Errorf("the nice values are %v", nice)
+	for name, value := range nice {
+		if value > priority.Of(os.Getpid()).Nice {
+			t.Errorf("%s runs at nice %d", name, value)
+		}
 	}
 }
 
@@ -71,11 +73,30 @@ func busyApplication(t *testing.T, busy int, unprivileged bool) (g *group, trigg
 	return g, trigger
 }
 
-// Without privileges, Litestream waits for a CPU as the application does. Uploads may lag, but nothing is restarted.
+// Without privileges, uploads may lag behind 100 busy processes in half a CPU. Nothing is restarted.
 func TestBusyApplicationWithoutPrivileges(t *testing.T) {
+	g, trigger := busyApplication(t, 100, true)
+	primary := g.settled()
+	testenv.LimitCPU(t, 500, primary.processes()...)
+	onlyLags(t, g, primary, trigger)
+}
+
+// Here holdfast gets its CPU time, and sees a Litestream that gets almost none.
+func TestLitestreamThatWaitsForACPUIsLeftAlone(t *testing.T) {
 	g, trigger := busyApplication(t, 300*runtime.NumCPU(), true)
 	primary := g.settled()
+	for _, pid := range primary.processes() {
+		p, _ := procfs.NewProc(pid)
+		if program, _ := p.Executable(); program != testbin.Build(t) {
+			priority.Lower(pid, priority.Level{Nice: 10})
+		}
+	}
 	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...) // one cgroup, whose quota is never reached
+	onlyLags(t, g, primary, trigger)
+}
+
+// onlyLags runs the storm of busyApplication, and requires that nothing is restarted.
+func onlyLags(t *testing.T, g *group, primary *host, trigger string) {
 	g.check(os.WriteFile(trigger, nil, 0o600))
 	for began := time.Now(); time.Since(began) < testenv.StormLength(); time.Sleep(time.Second) {
 		if strings.Contains(primary.output(), "Litestream makes no progress") {

@@ -36,9 +36,12 @@ func Raise(n Neighbours) Levels {
 	return l
 }
 
-// Precede is Raise for a process that needs its share of the CPU only until it calls end.
+// Precede is Raise for a process that needs its share of the CPU only until it calls end. Its programs
+// keep their nice value even if the kernel refuses, since any job beside them would otherwise starve them.
 func Precede() (end func()) {
 	l := Raise(Shared)
+	l.Supervised.Nice = l.Initial.Nice
+	current.Store(&l)
 	Renice(l.Own.Nice)
 	ctx, cancel := context.WithCancel(context.Background())
 	go keepInUse(ctx)
@@ -48,41 +51,18 @@ func Precede() (end func()) {
 	}
 }
 
-// idleThreads hands work to the threads that Ordinary has lowered. They are kept, because only
-// privileges could raise one again, and its end would send its children their parent-death signal.
-var idleThreads = make(chan func())
-
-// Ordinary runs long work at the priority of the supervised programs, and waits for it.
+// Ordinary runs long work of this goroutine at the priority that the process had before Raise.
 // The Go runtime may wait for that thread, so it suits only a process whose deadlines are seconds.
 func Ordinary(work func()) {
-	l, raised := Current()
-	if !raised {
-		work()
-		return
+	if l, raised := Current(); raised {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread := unix.Gettid()
+		before := Of(thread).Nice
+		_ = unix.Setpriority(unix.PRIO_PROCESS, thread, l.Initial.Nice)
+		defer func() { _ = unix.Setpriority(unix.PRIO_PROCESS, thread, before) }()
 	}
-	done := make(chan struct{})
-	job := func() {
-		_ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), l.Supervised.Nice)
-		work()
-		close(done)
-	}
-	select {
-	case idleThreads <- job:
-	default:
-		go serveLowered(job)
-	}
-	<-done
-}
-
-func serveLowered(job func()) {
-	runtime.LockOSThread()
-	if unix.Gettid() == os.Getpid() { // ps shows this thread's priority for the process, so leave it alone
-		go serveLowered(job)
-		select {}
-	}
-	for ; ; job = <-idleThreads {
-		job()
-	}
+	work()
 }
 
 // Lend gives a supervised process group the nice value of this process, or takes it back.
