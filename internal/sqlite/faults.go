@@ -170,6 +170,7 @@ type situation struct {
 	askedOnce bool          // it has done so at some time
 	deploying bool          // this host became the primary as planned within deployLimit
 	resuming  bool          // a bucket outage ended within resumeGrace
+	exiting   bool          // the process stays only to tell what no other host knows
 	maxLag    time.Duration
 }
 
@@ -188,7 +189,7 @@ func (s situation) observation() notify.Observation {
 			r.Status, r.Active, r.Pending = p.Status, p.Active, p.Pending
 		}
 		// Without the bucket, waiting for a turn would show nothing.
-		if !gone && !s.cutOff() && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {
+		if !gone && !s.cutOff() && !s.exiting && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {
 			o.Before = append(o.Before, r)
 		} else {
 			o.After = append(o.After, r)

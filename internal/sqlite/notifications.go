@@ -40,6 +40,7 @@ type notifications struct {
 	notifier *notify.Notifier
 	started  time.Time
 	failure  atomic.Pointer[string] // the text of the alarm, or ""
+	exiting  atomic.Bool
 
 	mu            sync.Mutex
 	others        map[string]heardPeer
@@ -155,6 +156,7 @@ func (s *notifications) tellEvents(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitDelay)
 	defer cancel()
+	s.exiting.Store(true)
 	defer background(ctx, s.run)()
 	_ = wait.Until(ctx, claimPoll, func() bool { return !untold() })
 }
@@ -195,7 +197,7 @@ func (s *notifications) record(role string) replica.Notifier {
 // situation also notes changes of the role, so it is called more often than faults are observed.
 func (s *notifications) situation() situation {
 	h, now := s.currentHealth(), time.Now()
-	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary(), askedOnce: s.asked.Load() > 0}
+	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary(), askedOnce: s.asked.Load() > 0, exiting: s.exiting.Load()}
 	s.update(func() {
 		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
 			s.role, s.roleSince = role, now

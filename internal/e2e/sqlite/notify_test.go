@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -379,6 +380,21 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 	f.check(os.Remove(a.db))
 	a.logged("lossless=false")
 	a.stop()
+	r.hears("event primary_changed")
+}
+
+// The dead primary's record is still recent, and must not give it the first turn.
+func TestHostThatStopsAfterAFailoverTellsOfIt(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	f.replicated()
+	a.kill()
+	b.logged("lossless=false")
+	time.Sleep(pulse.Next(time.Now(), notify.Interval) - time.Second) // a stop now misses that observation
+	b.stop()
 	r.hears("event primary_changed")
 }
 
