@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -8,6 +9,7 @@ import (
 
 const (
 	stallLimit  = 8 * time.Second // without progress while the bucket answers
+	cpuPatience = 2 * time.Second // shorter waits for a CPU are normal on a busy host
 	probeAfter  = 1500 * time.Millisecond
 	probeSilent = 2500 * time.Millisecond
 )
@@ -22,8 +24,9 @@ type stallWatch struct {
 	refused   bool // a probe has failed since contact
 	recovered time.Time
 	latency   time.Duration
-	restarts  int  // since the last success
-	blocked   bool // Litestream waited for its host at the last look
+	noCPU     time.Time // since when Litestream has lacked a CPU at every look
+	restarts  int       // since the last success
+	blocked   bool      // Litestream waited for its host at the last look
 }
 
 func (w *stallWatch) waiting() bool { return !w.since.IsZero() }
@@ -48,6 +51,17 @@ func (w *stallWatch) starved(blocked bool, now time.Time) bool {
 		w.progressed(now)
 	}
 	return starved
+}
+
+// waitsForCPU records whether Litestream lacks a CPU. It reports whether it did so at the look before too, and
+// whether that explains the standstill. After a restart it does not: the upload stood still without that wait.
+func (w *stallWatch) waitsForCPU(lacks bool, now time.Time) (waits, explains bool) {
+	if !lacks {
+		w.noCPU = time.Time{}
+		return false, false
+	}
+	w.noCPU = cmp.Or(w.noCPU, now)
+	return now.After(w.noCPU), now.Sub(w.noCPU) >= cpuPatience && w.restarts == 0
 }
 
 // needsProbe reports whether it matters now if the bucket answers.

@@ -60,6 +60,30 @@ func TestStarvedLitestreamIsLeftAlone(t *testing.T) {
 	}
 }
 
+func TestOnlyALastingWaitForACPUExplainsAStandstill(t *testing.T) {
+	for name, c := range map[string]struct {
+		looks           string // x where it lacks a CPU
+		restarts        int
+		waits, explains bool
+	}{
+		"one look":        {"..x", 0, false, false},
+		"a moment":        {"xx", 0, true, false},
+		"two seconds":     {"xxxxxxxxx", 0, true, true},
+		"with a break":    {"xxxxxx.xxxxxx", 0, true, false},
+		"it is over":      {"xxxxxxxxx.", 0, false, false},
+		"after a restart": {"xxxxxxxxx", 1, true, false},
+	} {
+		w := stallWatch{restarts: c.restarts}
+		var waits, explains bool
+		for i, look := range c.looks {
+			waits, explains = w.waitsForCPU(look == 'x', time.Unix(1000, 0).Add(time.Duration(i)*uploadPoll))
+		}
+		if waits != c.waits || explains != c.explains {
+			t.Errorf("%s: waits %v, explains %v", name, waits, explains)
+		}
+	}
+}
+
 func TestOverdueCompaction(t *testing.T) {
 	for name, c := range map[string]struct {
 		last map[int]uint64

@@ -174,12 +174,11 @@ func (u *uploader) supervise(ctx context.Context) {
 		})
 	}
 	pid := int(u.p.litestreamPID.Load())
-	noCPU := u.cpu.lacks(pid, now)
-	starved := u.stall.starved(noCPU || hasThreadIn(pid, waitsForHost), now)
-	if starved {
+	waits, explains := u.stall.waitsForCPU(u.cpu.lacks(pid, now), now)
+	u.hurry(waits)
+	if u.stall.starved(explains || hasThreadIn(pid, waitsForHost), now) {
 		u.update(func() { u.starved = now })
 	}
-	u.hurry(starved && noCPU)
 	if wal, _ := u.p.db.WAL(); !u.staging && (wal.Salt == u.cut.Salt && wal.Frames-u.cut.Frames > stageFrames || wal.Salt != u.cut.Salt && wal.Frames > stageFrames) {
 		u.staging, u.cut = true, wal
 		go func() {

@@ -3,6 +3,8 @@ package sqlite
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"runtime"
@@ -93,6 +95,26 @@ func TestLitestreamThatWaitsForACPUIsLeftAlone(t *testing.T) {
 	}
 	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...) // one cgroup, whose quota is never reached
 	onlyLags(t, g, primary, trigger)
+}
+
+// Load is no excuse for uploads that get no answer.
+func TestBusyHostWithStuckUploadsHandsOver(t *testing.T) {
+	g, trigger := busyApplication(t, 20*runtime.NumCPU(), true)
+	primary := g.settled()
+	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...)
+	g.check(os.WriteFile(trigger, nil, 0o600))
+	primary.filter(func(r *http.Request) bool {
+		if r.Method != http.MethodPut || !strings.HasSuffix(r.URL.Path, ".ltx") {
+			return true
+		}
+		_, _ = io.Copy(io.Discard, r.Body)
+		<-r.Context().Done()
+		return false
+	})
+	g.primary(primary)
+	if restarts := strings.Count(primary.output(), "Litestream makes no progress"); restarts > 3 {
+		t.Errorf("it handed over only after %d restarts of Litestream", restarts)
+	}
 }
 
 // onlyLags runs the storm of busyApplication, and requires that nothing is restarted.
