@@ -30,7 +30,6 @@ const (
 	idleListing = time.Minute
 	sameDamage  = time.Minute // the databases of a directory find it one by one
 	exitDelay   = 4 * notify.Interval
-	eventKept   = 3 * notify.Interval
 )
 
 // notifications connect the notifier to a host, and share its ledger with the others through the
@@ -51,13 +50,6 @@ type notifications struct {
 	outageAt      time.Time // when this host last knew of a bucket outage
 	handoverAt    time.Time // when this host last became the primary as planned
 	damageAt      time.Time
-	events        map[string]event // the latest of each kind
-}
-
-// event is observed for a while, so that the notifier cannot miss it.
-type event struct {
-	notify.Fault
-	until time.Time
 }
 
 // heardPeer is a record, and when it was written by this host's clock.
@@ -71,7 +63,7 @@ func newNotifications(n *node) *notifications {
 		return nil
 	}
 	now := time.Now()
-	s := &notifications{node: n, started: now, contact: now, roleSince: now, events: map[string]event{}}
+	s := &notifications{node: n, started: now, contact: now, roleSince: now}
 	_, location, _ := strings.Cut(n.replica.URL(), "://")
 	parts := strings.Split(strings.Trim(location, "/"), "/")
 	s.notifier = notify.New(notify.Options{
@@ -103,23 +95,24 @@ func (s *notifications) run(ctx context.Context) {
 
 func (s *notifications) promoted(p Promotion) {
 	s.update(func() {
-		change, now := primaryChange(p, s.dir.owner.Host), time.Now()
-		if s.events[change.Kind] = (event{change, now.Add(eventKept)}); change.Planned != "" {
-			s.handoverAt = now
+		change := primaryChange(p, s.dir.owner.Host)
+		if s.notifier.Tell(change, !p.Lossless); change.Planned != "" {
+			s.handoverAt = time.Now()
 		}
 	})
 }
 
 func (s *notifications) foundStrayWrite(kept string) {
 	s.update(func() {
-		s.events[kindStandbyChanged] = event{strayWrite(s.dir.owner.Host, s.dir.owner.Node, kept, time.Now()), time.Now().Add(time.Minute)}
+		s.notifier.Tell(strayWrite(s.dir.owner.Host, s.dir.owner.Node, kept, time.Now()), true)
 	})
 }
 
 func (s *notifications) foundDamage(cause error) {
 	s.update(func() {
 		if now := time.Now(); now.Sub(s.damageAt) >= sameDamage {
-			s.events[kindReplicaDamaged], s.damageAt = event{replicaDamage(s.dir.owner.Host, now, cause), now.Add(sameDamage)}, now
+			s.damageAt = now
+			s.notifier.Tell(replicaDamage(s.dir.owner.Host, now, cause), true)
 		}
 	})
 }
@@ -143,20 +136,16 @@ func (s *notifications) tellCrashLoop(ctx context.Context) {
 	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.situation().hasYetToTell(replica.AlarmApplication) })
 }
 
-// tellEvents delays the end of the process until its events about lost data have been told, because the next one will not know them.
+// tellEvents delays the end of the process until its events about lost data have been told, because there may be no next one.
 func (s *notifications) tellEvents(ctx context.Context) {
-	untold := func() bool {
-		now := s.situation()
-		return slices.ContainsFunc(s.recentEvents(), func(f notify.Fault) bool {
-			return (f.Severity == notify.Critical || f.Kind == kindStandbyChanged) && now.isUntold(f.Key)
-		})
-	}
+	untold := func() bool { return slices.ContainsFunc(s.notifier.JustKept(), s.situation().isUntold) }
 	if s == nil || !untold() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitDelay)
 	defer cancel()
 	s.exiting.Store(true)
+	defer s.notifier.Save()
 	defer background(ctx, s.run)()
 	_ = wait.Until(ctx, claimPoll, func() bool { return !untold() })
 }
@@ -219,20 +208,7 @@ func (s *notifications) situation() situation {
 }
 
 func (s *notifications) observe(context.Context) notify.Observation {
-	o := s.situation().observation()
-	o.Faults = append(o.Faults, s.recentEvents()...)
-	return o
-}
-
-func (s *notifications) recentEvents() (all []notify.Fault) {
-	s.update(func() {
-		for _, kind := range slices.Sorted(maps.Keys(s.events)) {
-			if e := s.events[kind]; time.Now().Before(e.until) {
-				all = append(all, e.Fault)
-			}
-		}
-	})
-	return all
+	return s.situation().observation()
 }
 
 // gist is what the other hosts and status must learn at once. Ages and texts change all the time.

@@ -385,17 +385,34 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 
 // The dead primary's record is still recent, and must not give it the first turn.
 func TestHostThatStopsAfterAFailoverTellsOfIt(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	f := onDirectory(t).fleet("app.db")
-	r := f.notifying("")
-	hosts := f.start(2)
-	a, b := hosts[0], hosts[1]
-	f.replicated()
-	a.kill()
-	b.logged("lossless=false")
+	_, r, b := lossyFailover(t, false)
 	time.Sleep(pulse.Next(time.Now(), notify.Interval) - time.Second) // a stop now misses that observation
 	b.stop()
 	r.hears("event primary_changed")
+}
+
+func TestHostThatIsKilledAfterAFailoverTellsOfItLater(t *testing.T) {
+	f, r, b := lossyFailover(t, true)
+	b.logged("cannot deliver a notification")
+	b.kill()
+	r.down.Store(false)
+	f.launch(b)
+	if r.hears("event primary_changed"); !r.mentions("may be missing") {
+		t.Errorf("the message does not name the loss: %s", r.texts)
+	}
+}
+
+// lossyFailover kills a primary, and returns its successor.
+func lossyFailover(t *testing.T, receiverDown bool) (*fleet, *receiver, *host) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	r.down.Store(receiverDown)
+	hosts := f.start(2)
+	f.replicated()
+	hosts[0].kill()
+	hosts[1].logged("lossless=false")
+	return f, r, hosts[1]
 }
 
 func TestDeployDuringAConsolesTransactionIsNotCritical(t *testing.T) {

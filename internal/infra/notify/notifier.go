@@ -54,6 +54,7 @@ func (f Failure) Serious() bool { return f.Channel != ByPing || f.Attempts > 2 }
 type Notifier struct {
 	Options
 	configured, changed chan struct{}
+	saving              sync.Mutex
 
 	mu       sync.Mutex
 	settings Settings
@@ -62,6 +63,7 @@ type Notifier struct {
 	failures map[Receiver]Failure
 	sending  map[Receiver]bool
 	dropped  int
+	events   []event
 }
 
 const fileFormat = 1
@@ -75,6 +77,7 @@ type saved struct {
 	Since    time.Time `json:"since,omitzero"` // see Notifier.Since
 
 	Receivers []Receiver `json:"receivers,omitempty"`
+	Untold    []Fault    `json:"untold,omitempty"` // see Notifier.Tell
 }
 
 // New returns a notifier that has not started. Without its file, it may repeat a message.
@@ -93,6 +96,9 @@ func New(o Options, s Settings) *Notifier {
 		n.tracker.merge(time.Now().Add(-max(time.Since(x.At), 0)), x.Told)
 		for _, f := range x.Failures {
 			n.failures[f.Receiver] = f
+		}
+		for _, f := range x.Untold {
+			n.Tell(f, true)
 		}
 		n.tracker.learned = false
 		n.tracker.inherit(x.Receivers, s.Receivers())
@@ -194,6 +200,7 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.settings
+	o.Faults = slices.Concat(o.Faults, n.sightEvents())
 	if mutation.PlannedWorkWarns.Active() {
 		for i := range o.Faults {
 			o.Faults[i].Severity = Warning
@@ -253,12 +260,19 @@ func (n *Notifier) save(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-n.changed:
+			n.Save()
 		}
-		r := n.Report()
-		text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures, n.Since(), r.Receivers}) // plain fields cannot fail
-		if err := atomicfile.Write(n.File, text, 0o600); err != nil {
-			n.Log.Warn("cannot save which notifications were sent", "error", err)
-		}
+	}
+}
+
+// Save writes File now. Run does that after each change, but does not wait for it when it ends.
+func (n *Notifier) Save() {
+	n.saving.Lock()
+	defer n.saving.Unlock()
+	untold, r := n.untold(), n.Report()
+	text, _ := json.Marshal(saved{fileFormat, time.Now(), r.Told, r.Failures, n.Since(), r.Receivers, untold}) // plain fields cannot fail
+	if err := atomicfile.Write(n.File, text, 0o600); err != nil {
+		n.Log.Warn("cannot save which notifications were sent", "error", err)
 	}
 }
 
