@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // The role loop reaches files and processes only through these three interfaces. They report
@@ -126,7 +127,23 @@ func (w localWriter) inPlace() error {
 }
 
 func (w localWriter) spawn() (*process, error) {
-	return startGuarded(guard.Spec{Command: w.Exec, Until: w.lease.deadline(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.dir.handle})
+	app, err := startGuarded(guard.Spec{Command: w.Exec, Until: w.lease.deadline(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.dir.handle})
+	if err == nil && w.Precede != nil {
+		go w.restrain(app)
+	}
+	return app, err
+}
+
+// restrain keeps the application from taking the CPU time that its own lease needs.
+func (w localWriter) restrain(app *process) {
+	const wakeUps = 20 // that a renewal may need
+	stop := background(context.Background(), func(ctx context.Context) {
+		if priority.Restrain(ctx, app.pid, w.FenceAfter/wakeUps) {
+			w.Log.Warn("lowered the application's priority until it restarts, because its load endangered the lease: run fewer workers, or give holdfast CAP_SYS_NICE")
+		}
+	})
+	<-app.exited
+	stop()
 }
 
 func (w localWriter) close() { w.db.Close() }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -81,6 +82,31 @@ func TestBusyApplicationWithoutPrivileges(t *testing.T) {
 	primary := g.settled()
 	testenv.LimitCPU(t, 500, primary.processes()...)
 	onlyLags(t, g, primary, trigger)
+}
+
+// The same with 300 busy processes for each CPU, and a quota that is never reached.
+func TestBusyApplicationWithoutPrivilegesOrAQuota(t *testing.T) {
+	g, trigger := busyApplication(t, 300*runtime.NumCPU(), true)
+	primary := g.settled()
+	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...)
+	onlyLags(t, g, primary, trigger)
+}
+
+// Neither a pause nor a full CPU is a reason to lower the application for good.
+func TestOrdinaryLoadLowersNothing(t *testing.T) {
+	g, trigger := busyApplication(t, 8, true)
+	primary := g.settled()
+	testenv.LimitCPU(t, 500, primary.processes()...)
+	g.check(os.WriteFile(trigger, nil, 0o600))
+	for _, signal := range slices.Repeat([]os.Signal{syscall.SIGSTOP, syscall.SIGCONT}, 5) {
+		g.check(primary.cmd.Process.Signal(signal))
+		time.Sleep(time.Second)
+	}
+	for _, pid := range primary.processes() {
+		if nice := priority.Of(pid).Nice; nice > priority.Of(os.Getpid()).Nice {
+			t.Errorf("process %d runs at nice %d", pid, nice)
+		}
+	}
 }
 
 // Here holdfast gets its CPU time, and sees a Litestream that gets almost none.

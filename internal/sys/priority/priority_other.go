@@ -2,6 +2,11 @@
 
 package priority
 
+import (
+	"context"
+	"time"
+)
+
 // Raise does nothing on this system.
 func Raise(Neighbours) Levels { return Levels{} }
 
@@ -19,6 +24,9 @@ func LockProgram() {}
 
 // Precede does nothing on this system.
 func Precede() (end func()) { return func() {} }
+
+// Restrain does nothing on this system.
+func Restrain(context.Context, int, time.Duration) bool { return false }
 
 // Ordinary only runs work on this system.
 func Ordinary(work func()) { work() }
