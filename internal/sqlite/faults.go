@@ -170,7 +170,6 @@ type situation struct {
 	askedOnce bool          // it has done so at some time
 	deploying bool          // this host became the primary as planned within deployLimit
 	resuming  bool          // a bucket outage ended within resumeGrace
-	exiting   bool          // the process stays only to tell what no other host knows
 	maxLag    time.Duration
 }
 
@@ -189,7 +188,7 @@ func (s situation) observation() notify.Observation {
 			r.Status, r.Active, r.Pending = p.Status, p.Active, p.Pending
 		}
 		// Without the bucket, waiting for a turn would show nothing.
-		if !gone && !s.cutOff() && !s.exiting && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {
+		if !gone && !s.cutOff() && s.health.Role != rolePrimary && (p.Role == rolePrimary || p.Node < s.self.Node) {
 			o.Before = append(o.Before, r)
 		} else {
 			o.After = append(o.After, r)
@@ -200,18 +199,10 @@ func (s situation) observation() notify.Observation {
 
 // hasYetToTell reports whether this host has an alarm and a receiver, and no host has told of that alarm.
 func (s situation) hasYetToTell(alarm string) bool {
-	return s.health.has(alarm) && s.lacksRecord(func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
-}
-
-// isUntold reports whether this host has a receiver, and no host has told of the event with this key.
-func (s situation) isUntold(key string) bool {
-	return s.lacksRecord(func(r notify.Record) bool { return r.Fault.Key == key })
-}
-
-func (s situation) lacksRecord(matches func(notify.Record) bool) bool {
+	matches := func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm }
 	hasTold := func(p peer) bool { return slices.ContainsFunc(p.Told, matches) }
 	hasReceiver := slices.ContainsFunc(s.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
-	return hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
+	return s.health.has(alarm) && hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
 }
 
 func (s situation) cutOff() bool {

@@ -118,10 +118,6 @@ func TestDeadHostsHaveNoTurnAndEndNoFault(t *testing.T) {
 	if o := s.observation(); len(o.Before) != 1 || !slices.Equal(o.Silent, []string{byReports, "a"}) {
 		t.Errorf("with a primary: %+v", o)
 	}
-	last := s
-	if last.exiting = true; len(last.observation().Before) != 0 {
-		t.Error("a host that exits waits for its turn")
-	}
 	cut := s
 	if cut.noBucket = time.Minute; len(cut.observation().Before) != 0 {
 		t.Error("a host without the bucket waits for its turn")

@@ -203,7 +203,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 		return err
 	}
 	defer stop()
-	defer n.notices.tellEvents(ctx)
+	defer n.notices.flush(ctx)
 	defer background(ctx, n.notices.run)()
 	if n.follows {
 		defer background(ctx, n.sendReports)()

@@ -39,7 +39,6 @@ type notifications struct {
 	notifier *notify.Notifier
 	started  time.Time
 	failure  atomic.Pointer[string] // the text of the alarm, or ""
-	exiting  atomic.Bool
 
 	mu            sync.Mutex
 	others        map[string]heardPeer
@@ -136,18 +135,10 @@ func (s *notifications) tellCrashLoop(ctx context.Context) {
 	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.situation().hasYetToTell(replica.AlarmApplication) })
 }
 
-// tellEvents delays the end of the process until its events about lost data have been told, because there may be no next one.
-func (s *notifications) tellEvents(ctx context.Context) {
-	untold := func() bool { return slices.ContainsFunc(s.notifier.JustKept(), s.situation().isUntold) }
-	if s == nil || !untold() {
-		return
+func (s *notifications) flush(ctx context.Context) {
+	if s != nil {
+		s.notifier.Flush(ctx)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exitDelay)
-	defer cancel()
-	s.exiting.Store(true)
-	defer s.notifier.Save()
-	defer background(ctx, s.run)()
-	_ = wait.Until(ctx, claimPoll, func() bool { return !untold() })
 }
 
 // tellOutage keeps a primary that cannot start for lack of the bucket from exiting before it has told so.
@@ -186,7 +177,7 @@ func (s *notifications) record(role string) replica.Notifier {
 // situation also notes changes of the role, so it is called more often than faults are observed.
 func (s *notifications) situation() situation {
 	h, now := s.currentHealth(), time.Now()
-	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary(), askedOnce: s.asked.Load() > 0, exiting: s.exiting.Load()}
+	current := situation{self: s.record(h.Role), health: h, maxLag: s.MaxLag, asked: s.hearsPrimary(), askedOnce: s.asked.Load() > 0}
 	s.update(func() {
 		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
 			s.role, s.roleSince = role, now

@@ -148,6 +148,9 @@ func (s *standby) servePromotion(ctx context.Context, request promotionRequest) 
 
 // runPromoted turns the standby's file, from which readers are locked out, into the primary's.
 func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Promotion, done func(Promotion)) error {
+	if !result.Lossless { // the epoch has started, whatever becomes of this host
+		s.notices.promoted(result)
+	}
 	if s.promoted != nil {
 		s.promoted()
 	}
@@ -168,9 +171,6 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 	defer p.writer.close()
 	if err := p.writer.prepareWrites(); err != nil {
 		return err
-	}
-	if !result.Lossless { // whatever becomes of the application
-		s.notices.promoted(result)
 	}
 	var once sync.Once
 	return p.run(ctx, tenure{epoch: e, bases: bases, exits: result.last.Exits, probation: result.probation, ready: func(silence error) {

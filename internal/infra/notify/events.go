@@ -1,6 +1,12 @@
 package notify
 
-import "slices"
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
 
 // eventSightings is how many observations include an event, so that it is linked to the faults around it.
 const eventSightings = 3
@@ -8,8 +14,9 @@ const eventSightings = 3
 // event is a fault that happened, and that no observation would find.
 type event struct {
 	Fault
-	keep bool
-	left int // sightings
+	since time.Time
+	keep  bool
+	left  int // sightings
 }
 
 // Tell adds an event to the next observations. With keep, the latest of each kind is also saved until
@@ -18,22 +25,49 @@ func (n *Notifier) Tell(f Fault, keep bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.events = slices.DeleteFunc(n.events, func(e event) bool { return e.Kind == f.Kind && e.keep == keep })
-	n.events = append(n.events, event{f, keep, eventSightings})
+	n.events = append(n.events, event{f, time.Now(), keep, eventSightings})
 	if keep {
 		signal(n.changed)
 	}
 }
 
-// JustKept returns the keys of the kept events that are so new that nobody may have tried to send them.
-func (n *Notifier) JustKept() (keys []string) {
+// Flush tries once to deliver the kept events after Run has ended, because there may be no next process.
+// A restart waits for it, so a receiver that is known to fail gets only a second.
+func (n *Notifier) Flush(ctx context.Context) {
+	ctx, began, tried := context.WithoutCancel(ctx), time.Now(), map[Receiver]bool{}
+	_ = wait.Until(ctx, 10*time.Millisecond, func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		done := true
+		for _, to := range n.settings.Receivers() {
+			notices := n.untoldTo(to)
+			if _, fails := n.failures[to]; len(notices) == 0 || fails && time.Since(began) > time.Second {
+				continue
+			}
+			if !n.sending[to] && !tried[to] {
+				tried[to] = true
+				n.deliver(ctx, time.Now(), to, notices)
+			}
+			done = done && !n.sending[to]
+		}
+		return done
+	})
 	n.mu.Lock()
-	defer n.mu.Unlock()
+	kept := slices.ContainsFunc(n.events, func(e event) bool { return e.keep })
+	n.mu.Unlock()
+	if kept {
+		n.write()
+	}
+}
+
+// untoldTo returns the kept events that a receiver lacks. It needs n.mu.
+func (n *Notifier) untoldTo(to Receiver) (all []Notice) {
 	for _, e := range n.events {
-		if e.keep && e.left > 0 {
-			keys = append(keys, e.Key)
+		if notice, due := n.tracker.notice(to, &episode{Fault: e.Fault, first: e.since}); due && e.keep {
+			all = append(all, notice)
 		}
 	}
-	return keys
+	return all
 }
 
 // sightEvents returns the events for one observation, and forgets those that the tracker has done with. It needs n.mu.
@@ -57,10 +91,11 @@ func (n *Notifier) sightEvents() (all []Fault) {
 func (n *Notifier) untold() (all []Fault) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, e := range n.events {
-		lacks := func(to Receiver) bool { _, due := n.tracker.notice(to, &episode{Fault: e.Fault}); return due }
-		if e.keep && slices.ContainsFunc(n.settings.Receivers(), lacks) {
-			all = append(all, e.Fault)
+	for _, to := range n.settings.Receivers() {
+		for _, notice := range n.untoldTo(to) {
+			if !slices.Contains(all, notice.Fault) {
+				all = append(all, notice.Fault)
+			}
 		}
 	}
 	return all

@@ -1,8 +1,13 @@
 package notify
 
 import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -37,7 +42,7 @@ func TestKeptEventSurvivesRestarts(t *testing.T) {
 				}
 			}
 			for range 2 {
-				n.Save()
+				n.write()
 				n = releasedNotifier(file, func(string) {})
 			}
 			observe()
@@ -51,5 +56,50 @@ func TestKeptEventSurvivesRestarts(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// keeping returns a notifier with a kept event, whose webhook calls answer with the number of each request.
+func keeping(t *testing.T, answer func(request int64) (status int)) (*Notifier, *atomic.Int64) {
+	var requests atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		w.WriteHeader(answer(requests.Add(1)))
+	}))
+	t.Cleanup(server.Close)
+	n := releasedNotifier(filepath.Join(t.TempDir(), "notifications.json"), func(string) {})
+	n.Configure(Settings{Webhook: server.URL})
+	n.Tell(Fault{Key: "failover/2", Kind: "failover", Severity: Critical, Event: true}, true)
+	return n, &requests
+}
+
+func TestStopTellsAKeptEventOnce(t *testing.T) {
+	for _, underWay := range []bool{false, true} {
+		ctx, stop := context.WithCancel(t.Context())
+		n, requests := keeping(t, func(int64) int { stop(); return http.StatusOK })
+		if underWay {
+			n.step(ctx, time.Now(), Observation{})
+			<-ctx.Done()
+		}
+		stop()
+		n.Flush(ctx)
+		if left := New(n.Options, n.settings).untold(); requests.Load() != 1 || len(left) > 0 {
+			t.Errorf("under way %v: %d requests, and the next process would send %v", underWay, requests.Load(), left)
+		}
+	}
+}
+
+func TestStopDoesNotAwaitAReceiverThatHasFailed(t *testing.T) {
+	n, _ := keeping(t, func(request int64) int {
+		if request > 1 {
+			<-t.Context().Done()
+		}
+		return http.StatusBadGateway
+	})
+	n.Flush(t.Context())
+	n = New(n.Options, n.settings)
+	n.Flush(t.Context())
+	if failures := n.Report().Failures; len(failures) != 1 || failures[0].Attempts != 1 || len(n.untold()) != 1 {
+		t.Errorf("failures %+v and untold %v, want one finished attempt and the event", failures, n.untold())
 	}
 }

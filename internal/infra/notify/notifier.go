@@ -219,20 +219,29 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 		if len(notices) == 0 || n.sending[to] || now.Before(n.failures[to].retryAt) {
 			continue
 		}
-		n.sending[to] = true
-		go func() {
-			if mutation.MessagesAreSentTwice.Active() {
-				_, _ = s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
-			}
-			sent, err := s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
-			n.mu.Lock()
-			defer n.mu.Unlock()
-			delete(n.sending, to)
-			if n.tracker.delivered(to, notices[:sent], now, n.Host); ctx.Err() == nil {
-				n.recordOutcome(to, err)
-			}
-		}()
+		n.deliver(ctx, now, to, notices)
 	}
+}
+
+// deliver starts one attempt. It needs n.mu.
+func (n *Notifier) deliver(ctx context.Context, now time.Time, to Receiver, notices []Notice) {
+	if len(n.untoldTo(to)) > 0 { // otherwise Flush would send it a second time
+		ctx = context.WithoutCancel(ctx)
+	}
+	s := n.settings
+	n.sending[to] = true
+	go func() {
+		if mutation.MessagesAreSentTwice.Active() {
+			_, _ = s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
+		}
+		sent, err := s.send(ctx, to.Channel, message{n.Subject, n.Host, notices})
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.sending, to)
+		if n.tracker.delivered(to, notices[:sent], now, n.Host); ctx.Err() == nil {
+			n.recordOutcome(to, err)
+		}
+	}()
 }
 
 // recordOutcome needs n.mu.
@@ -260,13 +269,12 @@ func (n *Notifier) save(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-n.changed:
-			n.Save()
+			n.write()
 		}
 	}
 }
 
-// Save writes File now. Run does that after each change, but does not wait for it when it ends.
-func (n *Notifier) Save() {
+func (n *Notifier) write() {
 	n.saving.Lock()
 	defer n.saving.Unlock()
 	untold, r := n.untold(), n.Report()
