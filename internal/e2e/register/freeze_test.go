@@ -26,7 +26,7 @@ func TestFrozenLeader(t *testing.T) {
 	stop()
 	c.ledger.check(t)
 	figures(t, "from the freeze to a write confirmed by another leader", took)
-	t.Logf("asked while it was frozen: %v; %d writes confirmed", outcomes, c.ledger.applied)
+	t.Logf("asked while it was frozen: %v; %d writes confirmed", outcomes, c.ledger.writes())
 }
 
 // freezeLeader is one round; it returns how long nobody confirmed a write.

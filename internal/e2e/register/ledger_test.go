@@ -89,6 +89,12 @@ func (l *ledger) confirmed(who string, floor uint64, p quorum.Proposal, v quorum
 	}
 }
 
+func (l *ledger) writes() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.applied
+}
+
 func (l *ledger) check(t *testing.T) {
 	t.Helper()
 	l.mu.Lock()

@@ -49,7 +49,7 @@ func TestLeaderLosesPower(t *testing.T) {
 	}
 	stop()
 	c.ledger.check(t)
-	t.Logf("%d writes confirmed, none lost", c.ledger.applied)
+	t.Logf("%d writes confirmed, none lost", c.ledger.writes())
 	if m := figures(t, "from the beginning of the cut to a write confirmed by another leader", took); m > bound {
 		t.Errorf("p50 is %s, want at most %s", m, bound)
 	}
@@ -106,5 +106,5 @@ func TestNothingConfirmedIsLost(t *testing.T) {
 	}
 	stop()
 	c.ledger.check(t)
-	t.Logf("%d cuts, %d writes confirmed, none lost", rounds*len(kinds), c.ledger.applied)
+	t.Logf("%d cuts, %d writes confirmed, none lost", rounds*len(kinds), c.ledger.writes())
 }
