@@ -131,6 +131,21 @@ func (s *fileSet) recorded() (ok bool) {
 	return ok
 }
 
+// namesLastCommits reports whether the local catalog has the end of every database's WAL.
+func (s *fileSet) namesLastCommits() bool {
+	for _, f := range s.list() {
+		wal, err := f.db.WAL()
+		var named bool
+		s.update(func() {
+			named = slices.ContainsFunc(s.saved, func(e dbfile.Entry) bool { return e.Name == f.name && e.WAL.Includes(wal) })
+		})
+		if err != nil || !named {
+			return false
+		}
+	}
+	return true
+}
+
 // replicatedThrough returns the time before which every commit is in the bucket, and when a transfer last made progress.
 func (m *monitor) replicatedThrough() (through, moved time.Time) {
 	m.update(func() { through, moved = m.tracker.through, m.moved })

@@ -143,14 +143,19 @@ func (p *primary) flush(patience time.Duration) error {
 	if errors.Is(marked, dbfile.ErrReplaced) {
 		return errors.Join(marked, p.monitor.files.salvage(ctx, patience))
 	}
-	for began := time.Now(); ctx.Err() == nil; {
+	began := time.Now()
+	for cut := began; ctx.Err() == nil; {
 		m := p.monitor
 		m.uploadNow.send()
 		var damage error
 		m.update(func() { damage = m.damage })
 		through, moved := m.replicatedThrough()
-		done := through.After(began)
-		if !done && time.Since(began) > patience && time.Since(moved) > patience {
+		done := through.After(cut)
+		// A checkpoint in the last upload adds a commit. Only one more round waits for it, because another program may never stop writing.
+		if done && cut.Equal(began) && !m.files.namesLastCommits() {
+			cut, done = time.Now(), false
+		}
+		if !done && time.Since(cut) > patience && time.Since(moved) > patience {
 			break
 		}
 		if done && damage == nil {

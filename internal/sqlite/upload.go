@@ -91,14 +91,15 @@ func (m *monitor) upload(ctx context.Context) {
 func (u *uploader) start(ctx context.Context) {
 	u.sample()
 	u.p.checkOverwritten()
-	var idle bool
-	u.update(func() { idle = len(u.tracker.pending) == 0 })
+	var idle, stopping bool
+	u.update(func() { idle, stopping = len(u.tracker.pending) == 0, u.state == replica.Stopping })
 	now := time.Now()
 	if _, err := u.p.db.WAL(); errors.Is(err, dbfile.ErrReplaced) || !u.files.recorded() { // the WAL of a replaced file may get pages of the other one
 		u.due = false
 		return
 	}
-	if u.due = false; idle && !u.stall.waiting() && now.Sub(u.last) < idleSync {
+	mayCheckpoint := !stopping && now.Sub(u.last) >= idleSync // a checkpoint commits, and a stop may have had its last upload
+	if u.due = false; idle && !u.stall.waiting() && !mayCheckpoint {
 		return
 	}
 	u.busy, u.last = true, now
