@@ -39,7 +39,8 @@ func (f *fleet) startLarge(size, megabytes int) []*host {
 	return f.hosts
 }
 
-// uploads counts the bytes that a host uploads. Copies inside the bucket are dropped while paused is set.
+// uploads counts the bytes that a host uploads. While paused is set, it drops copies inside the bucket,
+// and Litestream's own snapshots, which would make those copies needless.
 type uploads struct {
 	bytes  atomic.Int64
 	paused atomic.Bool
@@ -49,7 +50,9 @@ func (h *host) uploads() *uploads {
 	m := new(uploads)
 	h.filter(func(r *http.Request) bool {
 		m.bytes.Add(max(r.ContentLength, 0))
-		return r.Header.Get("X-Amz-Copy-Source") == "" || !m.paused.Load()
+		isCopy := r.Header.Get("X-Amz-Copy-Source") != ""
+		isSnapshot := r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/0009/0000000000000001-")
+		return !m.paused.Load() || !isCopy && !isSnapshot
 	})
 	return m
 }
