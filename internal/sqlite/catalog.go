@@ -131,19 +131,22 @@ func (s *fileSet) recorded() (ok bool) {
 	return ok
 }
 
-// namesLastCommits reports whether the local catalog has the end of every database's WAL.
-func (s *fileSet) namesLastCommits() bool {
-	for _, f := range s.list() {
+// hasLastCommits reports whether the end of the WAL has been read back. For a catalog, that must name the end of each database's WAL.
+func (m *monitor) hasLastCommits() bool {
+	for _, f := range m.files.list() {
 		wal, err := f.db.WAL()
 		var named bool
-		s.update(func() {
-			named = slices.ContainsFunc(s.saved, func(e dbfile.Entry) bool { return e.Name == f.name && e.WAL.Includes(wal) })
+		m.files.update(func() {
+			named = slices.ContainsFunc(m.files.saved, func(e dbfile.Entry) bool { return e.Name == f.name && e.WAL.Includes(wal) })
 		})
 		if err != nil || !named {
 			return false
 		}
 	}
-	return true
+	var uploaded dbfile.WALPosition
+	m.update(func() { uploaded = m.tracker.uploaded })
+	wal, err := m.p.db.WAL()
+	return err == nil && uploaded.Includes(wal)
 }
 
 // replicatedThrough returns the time before which every commit is in the bucket, and when a transfer last made progress.

@@ -59,6 +59,8 @@ type primary struct {
 	repaired      time.Time
 	repairPause   time.Duration
 
+	writeLocks dbfile.WriteLocks // from the last upload until the end of a stop
+
 	pinMu     sync.Mutex
 	pinnedAt  uint64             // Litestream's last local TXID when the WAL was pinned; 0 without a pin
 	resumedAt dbfile.WALPosition // of the last upload before the pin, if known

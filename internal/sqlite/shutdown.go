@@ -55,6 +55,7 @@ func (p *primary) shutDown(why ending) error {
 	p.app.stop(p.lease, grace)
 	p.lease.end()
 	p.dir.releaseReserve()
+	defer p.writeLocks.Release()
 	err := p.writer.flush(patience)
 	m := p.monitor
 	if err == nil && why == (ending{}) {
@@ -104,7 +105,7 @@ func (p *primary) shutDown(why ending) error {
 // fenceOthers keeps a program outside the application, such as a console, from writing to a file
 // that is about to be superseded. It reports whether the upload at verified has its last commit.
 func (p *primary) fenceOthers(verified replica.Position) bool {
-	if err := p.disk.fence(); err != nil {
+	if err := errors.Join(p.writeLocks.Fence(), p.disk.fence()); err != nil {
 		p.Log.Warn("cannot keep another program from writing", "error", err)
 		return false
 	}
@@ -128,7 +129,7 @@ func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (
 	return err
 }
 
-// flush waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
+// flush marks the end of the databases, and uploads their last commits.
 func (p *primary) flush(patience time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
 	defer cancel()
@@ -143,25 +144,48 @@ func (p *primary) flush(patience time.Duration) error {
 	if errors.Is(marked, dbfile.ErrReplaced) {
 		return errors.Join(marked, p.monitor.files.salvage(ctx, patience))
 	}
-	began := time.Now()
-	for cut := began; ctx.Err() == nil; {
+	if err := cmp.Or(p.awaitUploads(ctx, patience), marked); err != nil || !p.automatic {
+		return err
+	}
+	// A console, a cron job or Litestream's checkpoint may have committed meanwhile. A standby would take over without that.
+	if p.lockWrites(); p.monitor.hasLastCommits() {
+		return nil
+	}
+	return p.awaitUploads(ctx, patience)
+}
+
+// lockWrites keeps other programs from committing until the stop ends.
+func (p *primary) lockWrites() {
+	var paths []string
+	if p.directory == nil { // only holdfast writes to a catalog
+		paths = append(paths, p.Path)
+	}
+	for _, f := range p.monitor.files.list() {
+		paths = append(paths, f.Path)
+	}
+	for _, path := range paths {
+		if err := p.writeLocks.Add(path); err != nil {
+			p.Log.Warn("cannot keep other programs from writing", "error", err)
+		}
+	}
+}
+
+// awaitUploads waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
+func (p *primary) awaitUploads(ctx context.Context, patience time.Duration) error {
+	for began := time.Now(); ctx.Err() == nil; {
 		m := p.monitor
 		m.uploadNow.send()
 		var damage error
 		m.update(func() { damage = m.damage })
 		through, moved := m.replicatedThrough()
-		done := through.After(cut)
-		// A checkpoint in the last upload adds a commit. Only one more round waits for it, because another program may never stop writing.
-		if done && cut.Equal(began) && !m.files.namesLastCommits() {
-			cut, done = time.Now(), false
-		}
-		if !done && time.Since(cut) > patience && time.Since(moved) > patience {
+		done := through.After(began)
+		if !done && time.Since(began) > patience && time.Since(moved) > patience {
 			break
 		}
 		if done && damage == nil {
 			damage = p.checkRestorable(ctx)
 			if !errors.Is(damage, replica.ErrDamaged) {
-				return cmp.Or(damage, marked)
+				return damage
 			}
 		}
 		if damage != nil {

@@ -5,10 +5,14 @@ import (
 	"net/http"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -68,6 +72,78 @@ func TestDeployWithAnOpenConsole(t *testing.T) {
 			}
 		})
 	}
+}
+
+// deployBesideAWriter hands over on a slow bucket, and requires that no commit is lost. outside starts to
+// write before the stop. The function that it returns gives the acknowledged values afterwards.
+func deployBesideAWriter(t *testing.T, outside func(a *host, uploading <-chan struct{}) (acked func() []string)) {
+	testenv.SkipUnlessLong(t)
+	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
+		t.Run(layout, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet(files...)
+			f.command = func(*host) string { return "sleep 600" }
+			a, b := f.add().insert("a"), f.add()
+			f.launch(a).healthy()
+			f.launch(b)
+			f.ready()
+			// A stop uploads the mark of each file. A directory adds the catalog's mark, and then the catalog's new entry.
+			last := map[string]int32{"file": 1, "directory": 3}[layout]
+			uploading := make(chan struct{})
+			var uploads atomic.Int32
+			a.filter(func(r *http.Request) bool {
+				if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/0000/") {
+					if uploads.Add(1) == last {
+						close(uploading)
+					}
+					time.Sleep(500 * time.Millisecond)
+				}
+				return true
+			})
+			acked := outside(a, uploading)
+			a.stop()
+			f.primary(a).has("a " + strings.Join(acked(), " ") + " ")
+			b.logged("lossless=true")
+			f.launch(a)
+			f.ready()
+			if kept, _ := filepath.Glob(a.db + ".old-*"); len(kept) > 0 {
+				t.Errorf("a file without commits of its own was kept: %q", kept)
+			}
+		})
+	}
+}
+
+func TestDeployBesideAConsoleThatKeepsWriting(t *testing.T) {
+	deployBesideAWriter(t, func(a *host, _ <-chan struct{}) func() []string {
+		console, done := a.console(), make(chan []string, 1)
+		go func() {
+			acked := []string{"before"}
+			for console.write(strconv.Itoa(len(acked))) == nil {
+				acked = append(acked, strconv.Itoa(len(acked)))
+				time.Sleep(10 * time.Millisecond)
+			}
+			done <- acked
+		}()
+		return func() []string { return <-done }
+	})
+}
+
+func TestCronJobDuringTheLastUpload(t *testing.T) {
+	deployBesideAWriter(t, func(a *host, uploading <-chan struct{}) func() []string {
+		job := exec.CommandContext(a.Context(), testenv.Program(a, "sqlite3"), "-cmd", ".timeout 5000", a.db, "INSERT INTO t (value) VALUES ('cron')")
+		done := make(chan error, 1)
+		go func() {
+			select {
+			case <-uploading:
+				done <- job.Run()
+			case <-a.Context().Done():
+			}
+		}()
+		return func() []string {
+			a.await("the job", func() bool { return len(done) > 0 })
+			a.check(<-done)
+			return []string{"cron"}
+		}
+	})
 }
 
 // interruptedHost returns a host that was stopped while a console had the write lock.

@@ -34,6 +34,44 @@ func Fence(path string) (fenced bool, err error) {
 	return err == nil, err
 }
 
+// WriteLocks keeps every connection to some databases in WAL mode from writing. Reads go on.
+// The zero value holds no lock.
+type WriteLocks struct{ opened, held []*os.File }
+
+// Add locks a database, which may be open in this process. It returns ErrLocked if a write transaction lasts longer than a second.
+func (l *WriteLocks) Add(path string) error {
+	index, err := os.OpenFile(path+"-shm", os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	l.opened = append(l.opened, index) // closing it now would drop the locks of this process's connection
+	if err := lock(index, unix.F_RDLCK, indexUsers, 1); err != nil {
+		return fmt.Errorf("lock %s: %w", index.Name(), err)
+	}
+	if err := lockWriters(index); err != nil {
+		return err
+	}
+	l.held = append(l.held, index)
+	return nil
+}
+
+// Fence does what the function Fence does, but lets no waiting transaction commit first. It releases the locks.
+func (l *WriteLocks) Fence() (err error) {
+	defer l.Release()
+	for _, index := range l.held {
+		err = errors.Join(err, setIndexVersion(index, fencedVersion))
+	}
+	return err
+}
+
+// Release may be called again. The databases must no longer be open in this process.
+func (l *WriteLocks) Release() {
+	for _, index := range l.opened {
+		_ = index.Close()
+	}
+	*l = WriteLocks{}
+}
+
 // enterFence lets connections read a fenced database, and keeps them from writing by a lock on the
 // index, which it returns. It returns nil if the database is not fenced.
 func enterFence(path string) (*os.File, error) {

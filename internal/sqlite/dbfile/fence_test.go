@@ -83,3 +83,26 @@ func TestFenceEndsWithTheLastConnection(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestWriteLocksOutlastTheConnection(t *testing.T) {
+	for want, end := range map[string]func(*WriteLocks){
+		"later":          (*WriteLocks).Release,
+		"unable to open": func(l *WriteLocks) { check(t, l.Fence()) },
+	} {
+		path := filepath.Join(t.TempDir(), "db")
+		console := shell(t, path)
+		console("PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES ('first');")
+		db, err := Open(t.Context(), path)
+		check(t, err)
+		var locks WriteLocks
+		check(t, locks.Add(path))
+		db.Close()
+		if got := console("SELECT x FROM t; INSERT INTO t VALUES ('locked out');"); !strings.Contains(got, "first") || !strings.Contains(got, "is locked") {
+			t.Errorf("under the lock, a read and a write give %q", got)
+		}
+		end(&locks)
+		if got := console("INSERT INTO t VALUES (lower('LATER')) RETURNING x;"); !strings.Contains(got, want) {
+			t.Errorf("a write gives %q, want %q", got, want)
+		}
+	}
+}
