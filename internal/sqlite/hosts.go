@@ -85,6 +85,13 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 	w.reports, w.changed, w.known = next, changed, true
 }
 
+// alone reports whether the last listing showed no other host.
+func (w *hostWatch) alone() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.known && len(w.reports) == 0
+}
+
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

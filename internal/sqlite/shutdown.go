@@ -148,6 +148,9 @@ func (p *primary) flush(patience time.Duration) error {
 		return err
 	}
 	// A console, a cron job or Litestream's checkpoint may have committed meanwhile. A standby would take over without that.
+	if p.hosts.alone() && (p.monitor.hasLastCommits() || !p.hasStandby()) { // one may have started since the last listing
+		return nil
+	}
 	if p.lockWrites(); p.monitor.hasLastCommits() {
 		return nil
 	}

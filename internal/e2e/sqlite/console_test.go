@@ -146,6 +146,28 @@ func TestCronJobDuringTheLastUpload(t *testing.T) {
 	})
 }
 
+// Without a standby, the same host resumes with every commit.
+func TestStopOfASingleHostLocksNobodyOut(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.command = func(*host) string { return "sleep 600" }
+	a := f.launch(f.add()).healthy()
+	console := a.console()
+	var refused atomic.Bool
+	a.filter(func(r *http.Request) bool {
+		if r.Method == http.MethodPut && console.write("during") != nil {
+			refused.Store(true)
+		}
+		return true
+	})
+	began := strings.Count(a.rows(), "during")
+	a.check(a.cmd.Process.Signal(syscall.SIGTERM))
+	a.logged("msg=stopped")
+	if refused.Load() || strings.Count(a.rows(), "during") == began {
+		t.Error("the console could not write during the stop")
+	}
+}
+
 // interruptedHost returns a host that was stopped while a console had the write lock.
 func interruptedHost(t *testing.T, layout string) (a *host, c console, start func() *host) {
 	a = onDirectory(t).host().insert("a")
