@@ -27,12 +27,14 @@ type database struct {
 	room func(ctx context.Context, size int64, purpose string) error
 	// strayWrite tells that another program has changed a standby's file, which is kept at path.
 	strayWrite func(path string)
+	orphans    *orphans
 }
 
 // setAside renames whatever exists of the database and its journals to DB.label.
 // SQLite would apply a leftover journal to the next file at the path.
 func (d *database) setAside(label string) error {
-	if fenced, err := dbfile.Fence(d.Path); fenced { // open connections would go on with the renamed file
+	fenced, err := dbfile.Fence(d.Path) // open connections would go on with the renamed file
+	if fenced {
 		d.Log.Warn("another program has the old file open, and gets errors until it reconnects", "path", d.Path)
 		if err := os.Remove(d.Path + "-shm"); err != nil { // new ones may read the kept file
 			return err
@@ -50,9 +52,18 @@ func (d *database) setAside(label string) error {
 				return err
 			}
 			log("kept old file", "path", to)
+			if suffix == "" && d.orphans.add(to) && !fenced && err == nil {
+				d.Log.Warn("locked the old file until the program that has it open closes it", "path", to)
+			}
 		}
 	}
 	return nil
+}
+
+// discard deletes a file that has no commits of its own.
+func (d *database) discard() error {
+	d.orphans.add(d.Path)
+	return removeDatabase(d.Path)
 }
 
 // requireEqual compares the file with a restore of p.

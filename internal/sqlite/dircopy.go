@@ -107,7 +107,7 @@ func (c *directoryCopy) drop(name string) error {
 	}
 	if m.close(); m.dir.Role == roleStandby && exists(m.Path) {
 		m.Log.Info("database was deleted on the primary")
-		err = removeDatabase(m.Path)
+		err = m.discard()
 	}
 	m.dir.close()
 	delete(c.members, name)

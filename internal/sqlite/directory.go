@@ -105,7 +105,7 @@ func (d *directory) memberState(name string) string {
 
 // memberFile returns a database of the directory, without its state directory and its replica.
 func (d *directory) memberFile(name string) *database {
-	m := &database{Options: d.catalog.Options, shown: filepath.Join(d.root, name), home: d.root, room: d.catalog.room, strayWrite: d.catalog.strayWrite}
+	m := &database{Options: d.catalog.Options, shown: filepath.Join(d.root, name), home: d.root, room: d.catalog.room, strayWrite: d.catalog.strayWrite, orphans: d.catalog.orphans}
 	m.Path, m.Exec, m.Log = m.shown, "", m.Log.With("file", name)
 	return m
 }

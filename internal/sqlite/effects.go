@@ -94,11 +94,10 @@ func (d localDisk) fence() error {
 }
 
 func (d localDisk) remove(label string) error {
-	path := d.Path
-	if label != "" {
-		path += "." + label
+	if label == "" {
+		return d.discard()
 	}
-	return removeDatabase(path)
+	return removeDatabase(d.Path + "." + label)
 }
 
 func (localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {

@@ -112,7 +112,7 @@ func (c *fileCopy) checkFile(always bool) (err error) {
 	}
 	c.close()
 	if fileSize(c.Path) == 0 { // a reader that came early has created it
-		return removeDatabase(c.Path)
+		return c.discard()
 	}
 	c.Log.Error("standby was modified or damaged, restoring again; readers must open it read-only, and reconnect now")
 	c.strayWrite(c.Path + "." + modifiedLabel)

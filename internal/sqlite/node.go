@@ -194,6 +194,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	if err := n.dir.inherit(n.inherited); err != nil {
 		return err
 	}
+	defer n.watchOrphans()()
 	defer n.sealFiles()
 	n.observer = failover.NewObserver(n.replica, n.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)

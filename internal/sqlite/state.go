@@ -28,6 +28,7 @@ const (
 	stateFile     = "state.json"
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
+	orphanPrefix  = "orphan-"
 
 	// Every release removes these with Litestream's local files, because of their prefix.
 	overwrittenFile = "epoch-overwritten"

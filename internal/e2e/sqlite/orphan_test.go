@@ -1,0 +1,128 @@
+package sqlite
+
+import (
+	"bufio"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// idleShell starts sqlite3, which opens the file but runs no query. run returns the output of one line.
+func (h *host) idleShell() (run func(string) string, quit func()) {
+	cmd := exec.CommandContext(h.Context(), testenv.Program(h, "sqlite3"), h.db)
+	in, err := cmd.StdinPipe()
+	h.check(err)
+	out, err := cmd.StdoutPipe()
+	h.check(err)
+	cmd.Stderr = cmd.Stdout
+	h.check(cmd.Start())
+	quit = func() { _ = in.Close(); _ = cmd.Wait() }
+	h.Cleanup(quit)
+	lines := bufio.NewScanner(out)
+	run = func(line string) (output string) {
+		fmt.Fprintf(in, "%s\n.print end\n", line)
+		for lines.Scan() && lines.Text() != "end" {
+			output += lines.Text()
+		}
+		return output
+	}
+	run(".timeout 100")
+	return run, quit
+}
+
+func (h *host) orphanLinks() (count int) {
+	_ = filepath.WalkDir(filepath.Dir(h.db), func(_ string, e fs.DirEntry, err error) error {
+		if err == nil && strings.HasPrefix(e.Name(), "orphan-") {
+			count++
+		}
+		return nil
+	})
+	return count
+}
+
+// SQLite would combine the old file's pages with the WAL of the file that has its path now.
+func TestIdleConnectionToAnOldFile(t *testing.T) {
+	for name, c := range map[string]struct {
+		files   []string
+		orphan  func(f *fleet, a, b *host) (*host, func(string) string, func())
+		kept    string
+		restart bool
+	}{
+		"deploy":                {fourFiles[:1], idleThroughADeploy, ".replicated", false},
+		"directory and restart": {fourFiles[:2], idleThroughADeploy, ".replicated", true},
+		"write to a standby":    {fourFiles[:1], idleAfterAStrayWrite, ".modified", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "deploy" {
+				testenv.SkipUnlessLong(t)
+			}
+			f := onDirectory(t).fleet(c.files...)
+			f.command = func(*host) string { return "sleep 600" }
+			a, b := f.add().insert("a"), f.add()
+			f.launch(a).healthy()
+			f.launch(b)
+			f.ready()
+			standby, shell, quit := c.orphan(f, a, b)
+			primary := f.primary(standby).insert("b")
+			standby.receives("b")
+			if c.restart {
+				standby.stop()
+				f.launch(standby).healthy()
+			}
+			f.ready()
+			primary.stop()
+			f.primary(primary).healthy()
+
+			if got := shell("INSERT INTO t (value) VALUES ('stale');"); !strings.Contains(got, "database is locked") {
+				t.Errorf("the idle connection got %q", got)
+			}
+			standby.has("a b ")
+			quit()
+			f.await("the end of the lock", func() bool { return standby.orphanLinks() == 0 })
+			if rows := standby.kept(c.kept).rows(); !strings.HasPrefix(rows, "a ") {
+				t.Errorf("the kept file has %q", rows)
+			}
+		})
+	}
+}
+
+func idleThroughADeploy(f *fleet, a, _ *host) (*host, func(string) string, func()) {
+	shell, quit := a.idleShell()
+	a.stop()
+	f.primary(a)
+	f.launch(a).healthy()
+	return a, shell, quit
+}
+
+func idleAfterAStrayWrite(_ *fleet, _, b *host) (*host, func(string) string, func()) {
+	shell, quit := b.idleShell()
+	shell("INSERT INTO t (value) VALUES ('stray');")
+	b.logged("kept old file")
+	return b, shell, quit
+}
+
+func TestOldFileThatIsMovedBackIsNotLocked(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	f.command = func(*host) string { return "sleep 600" }
+	a, b := f.add().insert("a"), f.add()
+	f.launch(a).healthy()
+	f.launch(b)
+	f.ready()
+	_, shell, _ := idleThroughADeploy(f, a, b)
+	a.stop()
+	b.insert("b").stop()
+	f.check(os.Rename(a.db+".replicated", a.db))
+	_ = os.Rename(a.db+".replicated-wal", a.db+"-wal") // it may have none
+	a.replicate("--force").healthy()
+	if got := shell("INSERT INTO t (value) VALUES ('c');"); got != "" {
+		t.Errorf("the connection got %q", got)
+	}
+	a.has("a c ")
+}
