@@ -48,16 +48,30 @@ func (d *database) setAside(label string) error {
 	}
 	for _, suffix := range journalSuffixes {
 		if from, to := d.Path+suffix, d.Path+"."+label+suffix; exists(from) {
-			if err := renameNew(from, to); err != nil {
+			move := renameNew
+			if suffix == "" && err == nil { // a connection that could not be fenced still commits to this file
+				move = d.moveFile
+			}
+			if err := move(from, to); err != nil {
 				return err
 			}
 			log("kept old file", "path", to)
-			if suffix == "" && d.orphans.add(to) && !fenced && err == nil {
-				d.Log.Warn("locked the old file until the program that has it open closes it", "path", to)
-			}
 		}
 	}
 	return nil
+}
+
+// moveFile renames the main file. If a program has that open, the program keeps a blocked original, and the new name gets a copy.
+func (d *database) moveFile(from, to string) error {
+	link := d.orphans.add(from)
+	if link == "" {
+		return renameNew(from, to)
+	}
+	if err := d.orphans.copyTo(link, to); err != nil {
+		d.Log.Warn("cannot copy the old file, so it is locked until every program has closed it", "path", to, "error", err)
+		return renameNew(from, to)
+	}
+	return os.Remove(from)
 }
 
 // discard deletes a file that has no commits of its own.

@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -11,13 +12,16 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 )
 
-// orphans blocks the files that were renamed or deleted while a program had them open, until it closes them.
+// orphans blocks the files that were set aside or deleted while a program had them open, until it closes them.
 // Each has a hard link in the state directory, by which the next process finds it. A nil orphans does nothing.
 type orphans struct {
 	dir   string
+	free  func() int64
 	added signal
 
 	mu    sync.Mutex
@@ -26,7 +30,7 @@ type orphans struct {
 
 // watchOrphans takes over those of the last process, and blocks them until stop.
 func (n *node) watchOrphans() (stop func()) {
-	o := &orphans{dir: n.dir.path(""), added: newSignal(), files: map[string]dbfile.Orphan{}}
+	o := &orphans{dir: n.dir.path(""), free: n.dir.free, added: newSignal(), files: map[string]dbfile.Orphan{}}
 	entries, _ := os.ReadDir(o.dir)
 	for _, e := range entries {
 		link := filepath.Join(o.dir, e.Name())
@@ -56,19 +60,19 @@ func (n *node) isCurrent(path string) bool {
 	})
 }
 
-// add takes a file that has just been renamed or is about to be deleted. It reports whether a program has it open.
-func (o *orphans) add(path string) bool {
+// add blocks a file that is about to lose its path, if a program has it open. It returns the link, or "".
+func (o *orphans) add(path string) (link string) {
 	file, err := dbfile.ReadSeal(path)
 	if o == nil || err != nil {
-		return false
+		return ""
 	}
-	link := filepath.Join(o.dir, fmt.Sprint(orphanPrefix, file.Inode))
+	link = filepath.Join(o.dir, fmt.Sprint(orphanPrefix, file.Inode))
 	if !o.block(path, link) {
-		return false
+		return ""
 	}
 	_ = os.Link(path, link) // without it, the block ends with this process
 	o.added.send()
-	return true
+	return link
 }
 
 func (o *orphans) block(path, link string) bool {
@@ -81,12 +85,35 @@ func (o *orphans) block(path, link string) bool {
 	if err != nil {
 		return false
 	}
-	if !file.Block() {
+	if !file.Held() {
 		file.Close()
 		return false
 	}
+	_ = file.Block() // copyTo and releaseClosed retry
 	o.files[link] = file
 	return true
+}
+
+// copyTo makes a copy of an orphan, which people can read while the original is blocked.
+func (o *orphans) copyTo(link, to string) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	file, known := o.files[link]
+	if !known {
+		return errors.New("it has just been closed")
+	}
+	if err := file.Block(); err != nil {
+		return fmt.Errorf("lock it: %w", err)
+	}
+	if o.free() < 2*fileSize(link) { // a restore follows
+		return unix.ENOSPC
+	}
+	partial := link + ".copy"
+	defer func() { _ = os.Remove(partial) }()
+	if err := file.CopyTo(partial); err != nil {
+		return err
+	}
+	return renameNew(partial, to)
 }
 
 func (o *orphans) watch(ctx context.Context) {
@@ -107,7 +134,8 @@ func (o *orphans) releaseClosed() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	maps.DeleteFunc(o.files, func(link string, file dbfile.Orphan) bool {
-		if file.Block() {
+		if file.Held() {
+			_ = file.Block()
 			return false
 		}
 		file.Close()

@@ -56,6 +56,7 @@ func TestIdleConnectionToAnOldFile(t *testing.T) {
 	}{
 		"deploy":                {fourFiles[:1], idleThroughADeploy, ".replicated", false},
 		"directory and restart": {fourFiles[:2], idleThroughADeploy, ".replicated", true},
+		"beside a used console": {fourFiles[:1], idleBesideAConsole, ".replicated", false},
 		"write to a standby":    {fourFiles[:1], idleAfterAStrayWrite, ".modified", false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -83,11 +84,11 @@ func TestIdleConnectionToAnOldFile(t *testing.T) {
 				t.Errorf("the idle connection got %q", got)
 			}
 			standby.has("a b ")
-			quit()
-			f.await("the end of the lock", func() bool { return standby.orphanLinks() == 0 })
 			if rows := standby.kept(c.kept).rows(); !strings.HasPrefix(rows, "a ") {
 				t.Errorf("the kept file has %q", rows)
 			}
+			quit()
+			f.await("the removal of the link", func() bool { return standby.orphanLinks() == 0 })
 		})
 	}
 }
@@ -100,6 +101,13 @@ func idleThroughADeploy(f *fleet, a, _ *host) (*host, func(string) string, func(
 	return a, shell, quit
 }
 
+func idleBesideAConsole(f *fleet, a, b *host) (*host, func(string) string, func()) {
+	used, quitUsed := a.idleShell()
+	used("SELECT count(*) FROM t;")
+	_, shell, quit := idleThroughADeploy(f, a, b)
+	return a, shell, func() { quitUsed(); quit() }
+}
+
 func idleAfterAStrayWrite(_ *fleet, _, b *host) (*host, func(string) string, func()) {
 	shell, quit := b.idleShell()
 	shell("INSERT INTO t (value) VALUES ('stray');")
@@ -107,22 +115,16 @@ func idleAfterAStrayWrite(_ *fleet, _, b *host) (*host, func(string) string, fun
 	return b, shell, quit
 }
 
-func TestOldFileThatIsMovedBackIsNotLocked(t *testing.T) {
+// That is the state after a crash in the middle of setting the file aside.
+func TestLinkToTheCurrentFileLocksNothing(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	f := onDirectory(t).fleet("app.db")
-	f.command = func(*host) string { return "sleep 600" }
-	a, b := f.add().insert("a"), f.add()
-	f.launch(a).healthy()
-	f.launch(b)
-	f.ready()
-	_, shell, _ := idleThroughADeploy(f, a, b)
-	a.stop()
-	b.insert("b").stop()
-	f.check(os.Rename(a.db+".replicated", a.db))
-	_ = os.Rename(a.db+".replicated-wal", a.db+"-wal") // it may have none
-	a.replicate("--force").healthy()
-	if got := shell("INSERT INTO t (value) VALUES ('c');"); got != "" {
-		t.Errorf("the connection got %q", got)
+	a := onDirectory(t).host().insert("a")
+	a.replicate().healthy().stop()
+	shell, _ := a.idleShell()
+	a.check(os.Link(a.db, filepath.Join(a.db+"-holdfast", "orphan-1")))
+	a.replicate().healthy()
+	if got := shell("INSERT INTO t (value) VALUES ('b');"); got != "" || a.orphanLinks() != 0 {
+		t.Errorf("the connection got %q, and %d links are left", got, a.orphanLinks())
 	}
-	a.has("a c ")
+	a.has("a b ")
 }

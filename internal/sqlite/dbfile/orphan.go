@@ -2,7 +2,9 @@ package dbfile
 
 import (
 	"errors"
+	"io"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -17,18 +19,33 @@ func OpenOrphan(path string) (Orphan, error) {
 	return Orphan{f}, err
 }
 
-// Block makes each transaction fail with "database is locked" until Close, and reports whether that is still needed.
-// It leaves a file alone while a connection has a lock on it, because that one has found its WAL already.
-func (o Orphan) Block() (needed bool) {
-	// The kernel grants a write lease only if nobody else has the file open.
-	if _, err := unix.FcntlInt(o.f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); !errors.Is(err, unix.EAGAIN) {
-		return false
+// Held reports whether another program has the file open. The kernel grants a write lease only if none has.
+func (o Orphan) Held() bool {
+	_, err := unix.FcntlInt(o.f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	return errors.Is(err, unix.EAGAIN)
+}
+
+// Block makes each connection that has not found its WAL yet fail with "database is locked", until Close.
+// It also prevents a commit in rollback mode, and the checkpoint of the last connection.
+func (o Orphan) Block() error { return lock(o.f, unix.F_WRLCK, pendingByte, 1) }
+
+// CopyTo durably writes a blocked file to a new one with the same mode.
+func (o Orphan) CopyTo(path string) error {
+	info, err := o.f.Stat()
+	if err != nil {
+		return err
 	}
-	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: sharedFirst, Len: sharedSize}
-	if unix.FcntlFlock(o.f.Fd(), unix.F_OFD_GETLK, &probe) == nil && probe.Type == unix.F_UNLCK {
-		_ = lock(o.f, unix.F_WRLCK, pendingByte, 1) // the next call retries
+	to, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
+	if err != nil {
+		return err
 	}
-	return true
+	defer to.Close()
+	owner := info.Sys().(*syscall.Stat_t)
+	_ = to.Chown(int(owner.Uid), int(owner.Gid)) // only root needs it, and only root may
+	if _, err := io.Copy(to, io.NewSectionReader(o.f, 0, info.Size())); err != nil {
+		return err
+	}
+	return to.Sync()
 }
 
 // Close ends the lock or the lease.
