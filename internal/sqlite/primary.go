@@ -59,7 +59,7 @@ type primary struct {
 	repaired      time.Time
 	repairPause   time.Duration
 
-	writeLocks dbfile.WriteLocks // from the last upload until the end of a stop
+	writeLocks dbfile.WriteLocks // from the last upload until the files are closed or fenced
 
 	pinMu     sync.Mutex
 	pinnedAt  uint64             // Litestream's last local TXID when the WAL was pinned; 0 without a pin

@@ -55,7 +55,6 @@ func (p *primary) shutDown(why ending) error {
 	p.app.stop(p.lease, grace)
 	p.lease.end()
 	p.dir.releaseReserve()
-	defer p.writeLocks.Release()
 	err := p.writer.flush(patience)
 	m := p.monitor
 	if err == nil && why == (ending{}) {
@@ -73,6 +72,7 @@ func (p *primary) shutDown(why ending) error {
 	if otherWriter && p.automatic && (why.fenced || p.hasStandby()) {
 		otherWriter = !p.fenceOthers(replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
 	}
+	p.writeLocks.Release()
 	if otherWriter {
 		p.Log.Warn("another program has the database open for writing; its later commits are not replicated unless this host resumes as the primary", "path", p.shown)
 	}
@@ -157,7 +157,7 @@ func (p *primary) flush(patience time.Duration) error {
 	return p.awaitUploads(ctx, patience)
 }
 
-// lockWrites keeps other programs from committing until the stop ends.
+// lockWrites keeps other programs from committing until shutDown has fenced them, or has found none.
 func (p *primary) lockWrites() {
 	var paths []string
 	if p.directory == nil { // only holdfast writes to a catalog

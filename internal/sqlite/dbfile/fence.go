@@ -35,6 +35,7 @@ func Fence(path string) (fenced bool, err error) {
 }
 
 // WriteLocks keeps every connection to some databases in WAL mode from writing. Reads go on.
+// It does not join the users of a WAL index, because the last connection would then close without a checkpoint.
 // The zero value holds no lock.
 type WriteLocks struct{ opened, held []*os.File }
 
@@ -45,9 +46,6 @@ func (l *WriteLocks) Add(path string) error {
 		return err
 	}
 	l.opened = append(l.opened, index) // closing it now would drop the locks of this process's connection
-	if err := lock(index, unix.F_RDLCK, indexUsers, 1); err != nil {
-		return fmt.Errorf("lock %s: %w", index.Name(), err)
-	}
 	if err := lockWriters(index); err != nil {
 		return err
 	}

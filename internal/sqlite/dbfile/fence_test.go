@@ -106,3 +106,17 @@ func TestWriteLocksOutlastTheConnection(t *testing.T) {
 		}
 	}
 }
+
+// A WAL that stayed behind would be applied to any file that replaces the database.
+func TestWriteLocksAllowTheLastCheckpoint(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	db, err := Open(t.Context(), path)
+	check(t, err)
+	check(t, db.PrepareWrites())
+	var locks WriteLocks
+	check(t, locks.Add(path))
+	db.Close()
+	if locks.Release(); !FullyCheckpointed(path) {
+		t.Error("the last connection closed without a checkpoint")
+	}
+}
