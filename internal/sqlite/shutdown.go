@@ -105,7 +105,11 @@ func (p *primary) shutDown(why ending) error {
 // fenceOthers keeps a program outside the application, such as a console, from writing to a file
 // that is about to be superseded. It reports whether the upload at verified has its last commit.
 func (p *primary) fenceOthers(verified replica.Position) bool {
-	if err := errors.Join(p.writeLocks.Fence(), p.disk.fence()); err != nil {
+	err := p.writeLocks.Fence()
+	if err == nil {
+		err = p.disk.fence() // also the files that were not locked
+	}
+	if err != nil {
 		p.Log.Warn("cannot keep another program from writing", "error", err)
 		return false
 	}
