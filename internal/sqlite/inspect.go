@@ -79,6 +79,13 @@ func (p *primary) checkOverwritten() {
 	}
 }
 
+// watchOverwrite has Litestream stopped after a copy over the open file. Its next snapshot would put that into the replica.
+func (m *monitor) watchOverwrite() {
+	if m.p.checkOverwritten(); m.p.db.Overwritten() {
+		offer(m.stalled, dbfile.ErrReplaced)
+	}
+}
+
 func (d *database) wasOverwritten() bool { return exists(d.dir.path(overwrittenFile)) }
 
 // adviseOn gives a refusal of requireEqual the next step that fits the verdict. It returns other results unchanged.

@@ -144,7 +144,7 @@ func (m *monitor) report() replica.Heartbeat {
 func (m *monitor) replicate(ctx context.Context) {
 	var jobs sync.WaitGroup
 	jobs.Go(func() { every(ctx, samplePeriod, m.sample) })
-	jobs.Go(func() { every(ctx, samplePeriod, m.p.checkOverwritten) })
+	jobs.Go(func() { every(ctx, samplePeriod, m.watchOverwrite) })
 	jobs.Go(func() { every(ctx, time.Second, m.tendDatabase) })
 	all := []func(context.Context){m.upload, m.verifyUploads, m.audit}
 	if !m.p.isMember() {

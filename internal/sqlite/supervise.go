@@ -60,9 +60,14 @@ func (p *primary) litestreamExited() {
 	p.retry = time.After(restartDelay - time.Since(p.restarted))
 }
 
-// unstick restarts a Litestream that runs but makes no progress.
+// unstick restarts a Litestream that runs but makes no progress. It only stops one whose file was overwritten.
 func (p *primary) unstick(cause error) {
 	if p.litestream == nil {
+		return
+	}
+	if errors.Is(cause, dbfile.ErrReplaced) {
+		p.Log.Warn("stopping Litestream, because the file was overwritten")
+		p.killLitestream()
 		return
 	}
 	p.Log.Warn("Litestream makes no progress, restarting it", "error", cause)

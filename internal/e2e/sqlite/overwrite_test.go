@@ -8,7 +8,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -19,7 +21,7 @@ type checkpointed struct {
 	restore      func(flags ...string) *host
 }
 
-func withCheckpointedPrimary(t *testing.T, test func(a checkpointed)) {
+func withCheckpointedPrimary(t *testing.T, test func(a checkpointed), flags ...string) {
 	for _, layout := range []string{"file", "directory"} {
 		t.Run(layout, func(t *testing.T) {
 			if layout == "directory" {
@@ -31,7 +33,8 @@ func withCheckpointedPrimary(t *testing.T, test func(a checkpointed)) {
 			if layout == "directory" {
 				a.path, a.restore = filepath.Dir(h.db), h.restoredDirectory
 			}
-			a.start(a.replicating("sleep 100")...).healthy()
+			a.start(a.replicating("sleep 100", flags...)...).healthy()
+			s.await("Litestream's first snapshot", func() bool { return len(a.snapshots()) > 0 }) // a test would change the file under it
 			s.check(exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), "-cmd", ".timeout 5000", a.db, ".backup '"+a.backup+"'").Run())
 			before := a.walHeader()
 			a.insert("b").exec("UPDATE ballast SET x = printf('%.*c', 5000000, 'x')")
@@ -50,6 +53,16 @@ func withCheckpointedPrimary(t *testing.T, test func(a checkpointed)) {
 
 func (a checkpointed) replicating(application string, flags ...string) []string {
 	return append([]string{"replicate", a.path, a.url, "--exec", application}, flags...)
+}
+
+// snapshots returns those of the database in the first epoch.
+func (a checkpointed) snapshots() []string {
+	dir := replica.Dir(1)
+	if a.path != a.db {
+		dir = replica.StreamsDir(1) + dir
+	}
+	files, _ := filepath.Glob(filepath.Join(a.dir, dir, "ltx", "9", "*.ltx"))
+	return files
 }
 
 func (a checkpointed) walHeader() []byte {
@@ -107,6 +120,19 @@ func TestRestartAfterAnOverwrite(t *testing.T) {
 		a.insert("c").run(0, "complete=true", a.replicating("true")...)
 		a.restore().has("a b c ")
 	})
+}
+
+// With this retention, Litestream takes its daily snapshot at the start of each minute.
+func TestNoSnapshotOfAnOverwrittenFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	withCheckpointedPrimary(t, func(a checkpointed) {
+		a.await("a time between two snapshots", func() bool { return time.Now().Second() > 2 && time.Now().Second() < 55 })
+		a.exec("CREATE TABLE latest (x)").await("the upload", func() bool { return a.status().Lag == 0 })
+		a.copyFiles(a.backup, a.db)
+		a.answers("/health", 503, "overwritten")
+		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 3*time.Second)))
+		a.restore().has("a b ")
+	}, "--retention", "1s")
 }
 
 func TestBackupBesideANewerWAL(t *testing.T) {
