@@ -68,7 +68,7 @@ func holdfastCluster(n Needs) setup {
 	s := setup{
 		name: "holdfast", title: "three holdfast nodes on local disks, quorum commit (ANY 1, preferred)", software: []string{"holdfast"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
-		hostLoss: benchmarked(0), siteLoss: benchmarked(231), downtime: benchmarked(814),
+		hostLoss: benchmarked(0), siteLoss: benchmarked(231), downtime: benchmarked(937),
 		burdens: []burden{young}, requests: perSecond{puts: 4, gets: 0.2}, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
 		notes: []string{degrades, "holdfast has no production record yet. --without holdfast shows the alternative."},
 	}
