@@ -41,6 +41,7 @@ URL is s3://bucket/prefix or file:///path, one per DB.`,
 		SuggestionsMinimumDistance: 2,
 	}
 	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
+	cmd.AddCommand(newSQLiteUnsealCmd(env))
 	return cmd
 }
 
@@ -50,8 +51,8 @@ func newSQLiteRunCmd(env Env) *cobra.Command {
 		Use:   "run DB URL",
 		Short: "Run an application on one of several hosts, with automatic failover",
 		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys,
-and one of them takes over when the primary stops or dies. A former primary rejoins as a standby, and keeps
-its file as DB.old-TIME if that has commits that were not replicated.
+and one of them takes over when the primary stops or dies. Only the primary's file accepts writes.
+A former primary rejoins as a standby, and keeps any commits that were not replicated in DB.old-TIME.
 
 The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
 when the bucket is back. With --peer-address it keeps running while the standbys promise not to take over.
@@ -96,7 +97,7 @@ func newSQLiteReplicateCmd(env Env) *cobra.Command {
 		Short: "Run a database as the primary and replicate it",
 		Long: `Replicate DB to URL until stopped. A missing DB is restored first, or created if URL is empty.
 A plain Litestream replica at URL is adopted. A stale file or a second primary is refused.
-When another host is promoted, holdfast stops the application, keeps DB and exits with code 4.
+When another host is promoted, holdfast stops the application, seals DB and exits with code 4.
 If that promotion fails, it starts the application again.`,
 		Example: `  holdfast sqlite replicate app.db s3://backups/app --exec ./server`,
 		Args:    wantArgs(2, 2),
@@ -119,7 +120,7 @@ func newSQLiteFollowCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "follow URL DB",
 		Short: "Keep a readable standby",
-		Long: `Restore DB from URL and keep it up to date. Open it read-only, with a busy timeout.
+		Long: `Restore DB from URL and keep it up to date. DB is sealed, so it refuses writes. Read it with a busy timeout.
 After "holdfast sqlite promote DB" this command runs the primary and starts --exec, also when restarted.`,
 		Example: `  holdfast sqlite follow s3://backups/app app.db --exec ./server`,
 		Args:    wantArgs(2, 2),
@@ -133,7 +134,7 @@ After "holdfast sqlite promote DB" this command runs the primary and starts --ex
 	}
 	f.registerService(cmd)
 	f.access.registerAccess(cmd, "")
-	cmd.Flags().BoolVar(&f.Rejoin, "rejoin", false, "rename the file of a superseded primary to DB.old-TIME and become a standby")
+	cmd.Flags().BoolVar(&f.Rejoin, "rejoin", false, "make a superseded primary a standby, and keep its own commits in DB.old-TIME")
 	return cmd
 }
 
@@ -187,9 +188,12 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 
 func printPromotion(w io.Writer, p sqlite.Promotion) {
 	fmt.Fprintf(w, "Promoted to primary of epoch %d in %.1f s.\n", p.Epoch, p.Seconds)
-	if host := termtext.Clean(p.OldHost); p.Lossless {
-		fmt.Fprintf(w, "Nothing was lost: %s stopped and uploaded every commit.\n", host)
-	} else {
+	switch host := termtext.Clean(p.OldHost); {
+	case p.Sealed:
+		fmt.Fprintf(w, "Nothing was lost: %s uploaded every commit and sealed its file.\n", host)
+	case p.Lossless:
+		fmt.Fprintf(w, "%s stopped and uploaded every commit. Its file was not sealed, so anything written there since is missing.\n", host)
+	default:
 		fmt.Fprintf(w, "Commits on %s after %s may be lost (%.1f s up to this promotion).\n", host, p.Through.Format(sqliteTime), p.MaxLoss)
 		if !p.Fenced {
 			fmt.Fprint(w, "Make sure that its application is stopped. ")

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -132,7 +133,10 @@ func (f *sqliteFlags) options(env Env, path, location string) (o sqlite.Options,
 	o = f.Options
 	o.Path, o.Bucket = path, f.access.options.Options
 	o.Bucket.URL = location
-	o.Environ, o.Stdin, o.Stdout, o.Stderr = os.Environ(), env.Stdin, env.Stdout, env.Stderr
+	// An application's own messages to systemd would count as ours.
+	o.Environ = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "NOTIFY_SOCKET=") })
+	o.Stdin, o.Stdout, o.Stderr = env.Stdin, env.Stdout, env.Stderr
+	o.Started = func() { go daemon.SdNotify(false, daemon.SdNotifyReady) } //nolint:errcheck // systemd reports a start that times out
 	o.Log = slog.New(slog.NewTextHandler(env.Stderr, nil))
 	o.Litestream, err = findLitestream(cmp.Or(f.Litestream, env.Getenv("HOLDFAST_LITESTREAM")))
 	return o, err

@@ -15,6 +15,7 @@ type evidence struct {
 	node     string
 	force    bool
 	empty    bool // the file has no tables of its own
+	sealed   bool
 	locked   bool // another process has the write lock
 	backup   bool // the file was made by `.backup`, VACUUM INTO or Restore
 

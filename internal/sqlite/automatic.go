@@ -17,8 +17,6 @@ import (
 const (
 	roleRetry    = 250 * time.Millisecond
 	takeoverWait = 2 * time.Second
-
-	rollbackHint = "To go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true."
 )
 
 var errCopied = errors.New("the state directory is a copy of the primary's")
@@ -90,7 +88,7 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 		return err
 	}
 	n.contacted = true
-	if err := n.recoverCatalog(ctx, h); err != nil {
+	if err := n.recoverLostCatalog(ctx, h); err != nil {
 		return err
 	}
 	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
@@ -124,7 +122,7 @@ func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
 	}
 }
 
-// makeWay sets aside a file that cannot be the primary's, and returns any other error unchanged.
+// makeWay makes a host whose file cannot be the primary's a standby, and returns any other error unchanged.
 func (n *node) makeWay(ctx context.Context, err, last error) error {
 	is := func(target error) bool { return errors.Is(err, target) }
 	copied := is(errRunning) && errors.Is(last, errRunning) && n.disk.present() // from a primary's disk
@@ -135,23 +133,17 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 		n.reportWaiting(err)
 		n.awaitSuccessor(ctx)
 		return nil
-	case is(errEmptyFile): // of a host that lost the race for the first epoch
-		return n.disk.remove("")
 	case is(errSuperseded):
-		err = n.rejoin(ctx)
+		return n.rejoin(ctx)
+	case is(errEmptyFile): // of a host that lost the race for the first epoch
 	case is(errStale), copied:
 		n.Log.Warn("local file is not the newest state", "hint", rollbackHint)
-		err = n.retire(ctx)
 	case n.dir.Role == rolePrimary && (is(errForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
 		n.Log.Warn("local file is no longer the database", "error", err)
-		err = n.disk.setAside(datedLabel())
 	default:
 		return err
 	}
-	if err != nil || n.disk.present() {
-		return err
-	}
-	if err := n.becomeStandby(); err != nil {
+	if err := n.becomeStandby(ctx); err != nil {
 		return err
 	}
 	if h, err := n.replica.History(ctx); copied && err == nil && h.Current != nil && h.Current.Node == n.dir.Node {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -16,38 +14,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// minBase is the size below which a snapshot costs less than the requests for a base.
-const minBase = 1 << 20
-
-// base is a position in the bucket that a promoted file equals, so that it needs no snapshot.
-type base struct {
-	replica.Base
-	size    int64
-	seal    dbfile.Seal
-	trusted []replica.Verified // by the last primary
-}
-
 // link is what a monitor must store before Litestream can continue from a base.
 type link struct {
 	replica.Base
 	increment []byte
-}
-
-// sealBase turns a held standby into a primary's file. It returns nil if that needs a snapshot.
-func (c *fileCopy) sealBase(at replica.Base) (*base, error) {
-	touched := c.file.Touched()
-	if err := c.file.SwitchToWAL(); err != nil {
-		return nil, err
-	}
-	if touched || at.Epoch == 0 || fileSize(c.Path) < minBase { // nothing fences plain Litestream
-		return nil, nil
-	}
-	seal, err := c.file.Seal()
-	if err != nil {
-		c.Log.Warn("uploading a snapshot", "reason", err)
-		return nil, nil
-	}
-	return &base{Base: at, size: seal.Size, seal: seal}, nil
 }
 
 // vetBases removes the bases that are worse than a snapshot. last is the old primary's last heartbeat.
@@ -60,7 +30,7 @@ func (n *node) vetBases(ctx context.Context, bases map[string]*base, last replic
 	for i, name := range names {
 		b := bases[name]
 		b.trusted = b.Trusted(last)
-		checks.Go(func() { errs[i] = n.replica.CheckBase(ctx, b.Base, b.size) })
+		checks.Go(func() { errs[i] = n.replica.CheckBase(ctx, b.Base, b.stamp.Size) })
 	}
 	checks.Wait()
 	for i, err := range errs {
@@ -99,26 +69,19 @@ func (p *primary) stageFirst(e *replica.Epoch, b *base) (increment []byte, err e
 	if err := p.db.Pin(); err != nil {
 		return nil, err
 	}
-	if increment, err = p.stageSealed(e, b.seal, b.TXID+1); err == nil {
+	if increment, err = p.stageStamped(e, b.stamp, b.TXID+1); err == nil {
 		p.pinnedAt = b.TXID + 1
 	}
 	return increment, err
 }
 
-// stageSealed writes the local file from which Litestream continues at the start of a sealed file's WAL, which must be pinned.
-func (p *primary) stageSealed(e *replica.Epoch, seal dbfile.Seal, txid uint64) ([]byte, error) {
-	increment, err := p.db.FirstIncrement(seal, txid)
+// stageStamped writes the local file from which Litestream continues at the start of a stamped file's WAL, which must be pinned.
+func (p *primary) stageStamped(e *replica.Epoch, stamp dbfile.Stamp, txid uint64) ([]byte, error) {
+	increment, err := p.db.FirstIncrement(stamp, txid)
 	if err != nil {
 		return nil, err
 	}
-	file := p.stagedFile(e.Number, txid)
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return nil, err
-	}
-	if err := os.WriteFile(file+".tmp", increment, 0o600); err != nil {
-		return nil, err
-	}
-	return increment, os.Rename(file+".tmp", file)
+	return increment, p.dir.stage(e.Number, txid, increment)
 }
 
 // storeLink does nothing once it has succeeded.

@@ -4,81 +4,36 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // database is one SQLite file with its state directory and its replica: a single
 // database, a directory's catalog or one of that directory's databases. It has no role.
 type database struct {
-	Options
+	Path    string
+	Log     *slog.Logger
+	Bucket  bucket.Options
 	dir     *stateDir
 	replica *replica.Replica
 
 	shown string // the path that the user gave
 	home  string // the application's directory
-	// room fails unless the disk has size bytes free, or its host can free them.
-	room func(ctx context.Context, size int64, purpose string) error
-	// strayWrite tells that another program has changed a standby's file, which is kept at path.
-	strayWrite func(path string)
-	orphans    *orphans
+	owner *fileOwner
 }
 
-// setAside renames whatever exists of the database and its journals to DB.label.
-// SQLite would apply a leftover journal to the next file at the path.
-func (d *database) setAside(label string) error {
-	fenced, err := dbfile.Fence(d.Path) // open connections would go on with the renamed file
-	if fenced {
-		d.Log.Warn("another program has the old file open, and gets errors until it reconnects", "path", d.Path)
-		if err := os.Remove(d.Path + "-shm"); err != nil { // new ones may read the kept file
-			return err
-		}
-	} else if err != nil {
-		d.Log.Warn("another program has the old file open, and must reconnect: its writes reach only that file", "path", d.Path, "error", err)
-	}
-	log := d.Log.Warn
-	if label == replicatedLabel {
-		log = d.Log.Info
-	}
-	for _, suffix := range journalSuffixes {
-		if from, to := d.Path+suffix, d.Path+"."+label+suffix; exists(from) {
-			move := renameNew
-			if suffix == "" && err == nil { // a connection that could not be fenced still commits to this file
-				move = d.moveFile
-			}
-			if err := move(from, to); err != nil {
-				return err
-			}
-			log("kept old file", "path", to)
-		}
-	}
-	return nil
-}
-
-// moveFile renames the main file. If a program has that open, the program keeps a blocked original, and the new name gets a copy.
-func (d *database) moveFile(from, to string) error {
-	link := d.orphans.add(from)
-	if link == "" {
-		return renameNew(from, to)
-	}
-	if err := d.orphans.copyTo(link, to); err != nil {
-		d.Log.Warn("cannot copy the old file, so it is locked until every program has closed it", "path", to, "error", err)
-		return renameNew(from, to)
-	}
-	return os.Remove(from)
-}
-
-// discard deletes a file that has no commits of its own.
-func (d *database) discard() error {
-	d.orphans.add(d.Path)
-	return removeDatabase(d.Path)
-}
+func (d *database) isMember() bool  { return d != d.owner.database }
+func (d *database) isCatalog() bool { return !d.isMember() && d.owner.directory != nil }
 
 // requireEqual compares the file with a restore of p.
 func (d *database) requireEqual(ctx context.Context, p replica.Point) error {
@@ -109,7 +64,7 @@ func (d *database) withRestored(ctx context.Context, p replica.Point, use func(f
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	if err := d.room(ctx, databaseSize(p), "the restore"); err != nil {
+	if err := d.owner.makeRoom(ctx, databaseSize(p), "the restore"); err != nil {
 		return err
 	}
 	d.Log.Info("restoring", "epoch", p.Epoch, "txid", p.TXID, "bytes", databaseSize(p))
@@ -147,33 +102,6 @@ func (d *database) requireSpace(size int64, purpose string) error {
 	return nil
 }
 
-// install moves a restored file to the database's path, which must be free.
-func (d *database) install(file string) error {
-	if !exists(d.Path) {
-		if err := d.setAside(datedLabel()); err != nil {
-			return err
-		}
-	}
-	return renameNew(file, d.Path)
-}
-
-// proof is what may show that an upload has a file's last commit.
-type proof int
-
-const (
-	byWAL      proof = iota
-	byContents       // also a restore, if the file has no WAL; other connections must be fenced first
-)
-
-func (d *database) stagedEnd(ctx context.Context, by proof) (replica.Position, bool) {
-	end, whole := d.stagedWAL(ctx)
-	if whole || by == byWAL || end.TXID == 0 {
-		return end, whole
-	}
-	selfContained := func() bool { return fileSize(d.Path+"-wal") == 0 }
-	return end, selfContained() && d.requireEqualAt(ctx, end) == nil && selfContained()
-}
-
 func (d *database) requireEqualAt(ctx context.Context, at replica.Position) error {
 	p, err := d.replica.Near(ctx, at, time.Time{})
 	if err != nil {
@@ -182,18 +110,52 @@ func (d *database) requireEqualAt(ctx context.Context, at replica.Position) erro
 	return d.requireEqual(ctx, p)
 }
 
-// stagedWAL returns Litestream's last local file, and whether that has the end of the WAL.
-func (d *database) stagedWAL(ctx context.Context) (replica.Position, bool) {
-	db, err := dbfile.Open(ctx, d.Path)
-	if err != nil {
-		return replica.Position{}, false
+func databaseSize(p replica.Point) int64 { return int64(p.Header.Commit) * int64(p.Header.PageSize) }
+
+// install moves a restored file to the database's path, which must be free.
+func (d *database) install(file string) error {
+	if d.isMember() {
+		if err := os.MkdirAll(filepath.Dir(d.Path), 0o777); err != nil {
+			return err
+		}
 	}
-	defer db.Close()
-	marker, _ := db.Marker()
-	wal, err := db.WAL()
-	if seal, intact := d.loadSeal(); intact && err == nil && wal.Frames == 0 {
-		wal = seal.WAL
+	if !exists(d.Path) {
+		if err := d.moveAside(); err != nil {
+			return err
+		}
 	}
-	staged := d.lastStaged(marker.Epoch)
-	return replica.Position{Epoch: marker.Epoch, TXID: uint64(staged.MaxTXID)}, staged.MaxTXID > 0 && dbfile.PositionOf(staged).Includes(wal)
+	return renameNew(file, d.Path)
+}
+
+// renameNew renames a file durably, and fails if the target exists.
+func renameNew(from, to string) error {
+	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
+		if err = os.Link(from, to); err == nil {
+			err = os.Remove(from)
+		}
+	}
+	if errors.Is(err, fs.ErrExist) {
+		return refuse("cannot move %s: %s exists; move or remove it", from, to)
+	} else if err != nil {
+		return fmt.Errorf("rename %s to %s: %w", from, to, err)
+	}
+	return atomicfile.SyncDir(filepath.Dir(to))
+}
+
+func removeIfPresent(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// removeDatabase deletes a file, and then its journals.
+func removeDatabase(path string) error {
+	for _, suffix := range []string{"", "-wal", "-shm", "-journal"} {
+		if err := removeIfPresent(path + suffix); err != nil {
+			return err
+		}
+	}
+	return nil
 }

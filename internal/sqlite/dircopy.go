@@ -9,12 +9,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -22,12 +24,21 @@ import (
 type directoryCopy struct {
 	*fileCopy // of the catalog
 	*directory
-	standby *standby
 	members map[string]*fileCopy
 	entries []dbfile.Entry
 	read    replica.Position // of the catalog when entries were read
 
 	restoring sync.Mutex // each restore needs space for a copy, so large ones take turns
+
+	nextSearch time.Time
+	strays     map[string]bool // databases that a program has created here, and that were reported
+}
+
+// errRestore marks the failed restore of a directory's database.
+var errRestore = errors.New("restore failed")
+
+func newDirectoryCopy(d *directory, markUnready func()) *directoryCopy {
+	return &directoryCopy{fileCopy: newFileCopy(d.catalog, markUnready), directory: d, members: map[string]*fileCopy{}}
 }
 
 func (c *directoryCopy) advance(ctx context.Context, limit uint64) error {
@@ -47,7 +58,7 @@ func (c *directoryCopy) restore(ctx context.Context, database string, p replica.
 // each runs f on all databases at once.
 func (c *directoryCopy) each(f func(e dbfile.Entry, m *fileCopy) error) error {
 	var all errgroup.Group
-	all.SetLimit(parallelReads)
+	all.SetLimit(parallelDownloads)
 	for _, e := range c.entries {
 		if m := c.members[e.Name]; m != nil {
 			all.Go(func() error { return f(e, m) })
@@ -67,11 +78,11 @@ func (c *directoryCopy) readCatalog(ctx context.Context) (err error) {
 	}
 	names := slices.Collect(maps.Keys(c.members))
 	if c.read == (replica.Position{}) || len(before) == 0 { // they may have been dropped while this process was down
-		names = append(names, slices.DeleteFunc(c.databases(), func(name string) bool { return !exists(c.memberState(name) + stateSuffix) })...)
+		names = append(names, c.managed()...)
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(c.entries, func(e dbfile.Entry) bool { return e.Name == name }) {
-			if err := c.drop(name); err != nil {
+			if err := c.drop(ctx, name); err != nil {
 				return err
 			}
 		}
@@ -97,21 +108,20 @@ func (c *directoryCopy) member(name string) (*fileCopy, error) {
 }
 
 // drop deletes the copy of a database that the primary no longer has. The bucket keeps it for the retention.
-func (c *directoryCopy) drop(name string) error {
+func (c *directoryCopy) drop(ctx context.Context, name string) error {
 	m, err := c.member(name)
-	if err == nil {
-		err = m.checkFile(false) // sets it aside if another program has written to it
-	}
 	if err != nil {
 		return err
 	}
-	if m.close(); m.dir.Role == roleStandby && exists(m.Path) {
-		m.Log.Info("database was deleted on the primary")
-		err = m.discard()
+	if err := m.checkFile(ctx, false); err != nil { // keeps a copy if another program has changed it
+		return err
 	}
-	m.dir.close()
+	m.close()
+	if err := m.carryOut(ctx, plan.Request{Event: plan.Drop}); err != nil {
+		return err
+	}
 	delete(c.members, name)
-	return errors.Join(err, os.RemoveAll(c.memberState(name)+stateSuffix))
+	return m.dir.destroy()
 }
 
 // reached reports whether m has what its entry names. A member's state has the epoch in place of a database ID.
@@ -130,11 +140,16 @@ func (c *directoryCopy) follow(ctx context.Context) error {
 	if err := c.readCatalog(ctx); err != nil {
 		return err
 	}
+	c.reportStrays()
 	return c.each(func(e dbfile.Entry, m *fileCopy) error {
-		if err := m.checkFile(false); err != nil || reached(e, m) {
+		if err := m.checkFile(ctx, false); err != nil || reached(e, m) {
 			return err
 		}
-		if c.useEpoch(m.database, e.Epoch); onStream(e, m) {
+		if err := c.enterStream(ctx, e, m); err != nil && !errors.Is(err, errGap) {
+			return err
+		}
+		c.useEpoch(m.database, e.Epoch)
+		if onStream(e, m) {
 			if err := m.advance(ctx, e.TXID); reached(e, m) || err != nil && !errors.Is(err, errGap) {
 				return err
 			}
@@ -143,8 +158,59 @@ func (c *directoryCopy) follow(ctx context.Context) error {
 	})
 }
 
+// reportStrays tells of each database that a program has created here. The file stays, and is replicated after a promotion.
+func (c *directoryCopy) reportStrays() {
+	began := time.Now()
+	if began.Before(c.nextSearch) {
+		return
+	}
+	found := map[string]bool{}
+	for _, name := range c.databases() {
+		path := filepath.Join(c.root, name)
+		if c.members[name] != nil {
+			continue
+		}
+		if content, _ := dbfile.ReadContent(path); content != dbfile.Writable { // a copy of a standby has no commits of its own
+			continue
+		}
+		found[name] = true
+		if !c.strays[name] {
+			c.Log.Warn("database is not replicated, because this host is a standby", "path", path)
+			c.owner.reportStray(path)
+		}
+	}
+	c.strays, c.nextSearch = found, time.Now().Add(max(2*time.Second, 50*time.Since(began))) // a large tree takes a fiftieth of the time
+}
+
+// enterStream moves a database into the stream of its entry, if that continues its own.
+func (c *directoryCopy) enterStream(ctx context.Context, e dbfile.Entry, m *fileCopy) error {
+	if !m.usable() || onStream(e, m) {
+		return nil
+	}
+	epoch, _ := strconv.ParseUint(m.dir.Database, 10, 64) // no route begins in epoch 0
+	at := replica.Base{Position: replica.Position{Epoch: epoch, TXID: m.dir.Position.TXID}, Stream: m.dir.Position.Epoch}
+	route, err := c.replica.Route(ctx, at, replica.Base{Position: replica.Position{Epoch: e.Epoch}, Stream: e.Stream})
+	if err != nil {
+		return err
+	}
+	for _, next := range route {
+		c.useEpoch(m.database, at.Epoch)
+		if err := m.advance(ctx, next.TXID); err != nil || m.dir.Position.TXID != next.TXID {
+			return err
+		}
+		entered := m.dir.state
+		entered.Database, entered.Position.Epoch = fmt.Sprint(next.Epoch), next.Stream
+		if err := m.dir.save(entered); err != nil {
+			return err
+		}
+		m.Log.Info("continuing in the next epoch", "epoch", next.Epoch, "txid", next.TXID)
+		at = next
+	}
+	return nil
+}
+
 func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *fileCopy) error {
-	p, err := m.replica.Near(ctx, replica.Position{Epoch: e.Stream, TXID: e.TXID}, time.Time{})
+	p, err := m.replica.Near(ctx, positionOf(e), time.Time{})
 	if err != nil {
 		return err
 	}
@@ -153,29 +219,23 @@ func (c *directoryCopy) restoreMember(ctx context.Context, e dbfile.Entry, m *fi
 		c.restoring.Lock()
 		defer c.restoring.Unlock()
 	}
-	if m.dir.Role != roleStandby { // the file at its path never was a copy
-		err = m.setAside(datedLabel())
-	}
-	if err == nil {
-		err = os.MkdirAll(filepath.Dir(m.Path), 0o777)
+	if m.dir.Role != roleStandby { // the file at its path, if any, never was a copy
+		err = m.carryOut(ctx, plan.Request{Event: plan.Follow, Complete: true})
 	}
 	if err == nil {
 		err = m.restore(ctx, fmt.Sprint(e.Epoch), p)
 	}
 	if err != nil {
-		c.standby.mu.Lock()
-		defer c.standby.mu.Unlock()
-		c.standby.restores++
-		return fmt.Errorf("%s: %w", e.Name, err)
+		return classified{fmt.Errorf("%s: %w", e.Name, err), errRestore}
 	}
 	return nil
 }
 
-func (c *directoryCopy) checkFile(always bool) error {
-	if err := c.fileCopy.checkFile(always); err != nil {
+func (c *directoryCopy) checkFile(ctx context.Context, always bool) error {
+	if err := c.fileCopy.checkFile(ctx, always); err != nil {
 		return err
 	}
-	return c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkFile(always) })
+	return c.each(func(_ dbfile.Entry, m *fileCopy) error { return m.checkFile(ctx, always) })
 }
 
 // whole fails unless every database is where the catalog says.
@@ -202,10 +262,7 @@ func (c *directoryCopy) canLead(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.room(ctx, size, "the first snapshots"); err != nil {
-		return err
-	}
-	return c.checkPrograms(ctx)
+	return c.owner.makeRoom(ctx, size, "the first snapshots")
 }
 
 func (c *directoryCopy) checkReaders() error {
@@ -236,26 +293,16 @@ func (c *directoryCopy) release() {
 	}
 }
 
-// makeWritable gives the catalog no base, because an epoch's first catalog must name that epoch's streams.
-func (c *directoryCopy) makeWritable(replica.Position) (map[string]*base, error) {
-	if err := c.file.SwitchToWAL(); err != nil {
-		return nil, err
-	}
-	var mu sync.Mutex
+// bases gives the catalog none, because an epoch's first catalog must name that epoch's streams.
+func (c *directoryCopy) bases(replica.Position) map[string]*base {
 	bases := map[string]*base{}
-	err := c.each(func(e dbfile.Entry, m *fileCopy) error {
-		if err := removeIfPresent(m.dir.path(stateFile)); err != nil {
-			return err
-		}
-		b, err := m.sealBase(replica.Base{Position: replica.Position{Epoch: e.Epoch, TXID: m.dir.Position.TXID}, Stream: e.Stream})
-		mu.Lock()
-		defer mu.Unlock()
-		if b != nil {
+	for _, e := range c.entries {
+		m := c.members[e.Name]
+		if b := m.stampBase(replica.Base{Position: replica.Position{Epoch: e.Epoch, TXID: m.dir.Position.TXID}, Stream: e.Stream}); b != nil {
 			bases[e.Name] = b
 		}
-		return err
-	})
-	return bases, err
+	}
+	return bases
 }
 
 func (c *directoryCopy) close() {

@@ -3,11 +3,12 @@ package sqlite
 import (
 	"context"
 	"fmt"
-	"slices"
+	"os/exec"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -15,46 +16,46 @@ import (
 // The role loop reaches files and processes only through these three interfaces. They report
 // facts and carry out orders, and decide nothing, so the simulator can replace them.
 
-// disk is the database file while it has no role.
+// disk is the host's files, and what a role needs of its machine.
 type disk interface {
 	present() bool
-	inUse() bool
-	// fence makes the transactions of other programs fail, until this host is the primary again.
-	fence() error
 	// writable fails if the disk is full, read-only or stuck, or if the state directory is gone.
 	writable() error
+	// checkPrograms fails if Litestream or the application could not start.
+	checkPrograms(ctx context.Context) error
 	// inspect fills in what the file says about itself.
 	inspect(ctx context.Context, e *evidence) error
 	// requireEqual compares the file with a restore of p.
 	requireEqual(ctx context.Context, p replica.Point) error
-	// admitMembers checks the other files of a directory.
-	admitMembers(ctx context.Context, catalog evidence) error
-	// stagedEnd returns the upload that has the file's last commit, if Litestream prepared one.
-	stagedEnd(ctx context.Context, by proof) (replica.Position, bool)
-	setAside(label string) error
-	// remove deletes the file that was set aside under label, or the database itself for "".
-	remove(label string) error
+	// carryOut takes the files through the plan.
+	carryOut(ctx context.Context, r plan.Request) error
+	// sealedEnd returns the upload that has the last commit of the files, if they are sealed at one.
+	sealedEnd(ctx context.Context) (replica.Position, bool)
+	// moveAside removes the journals of a missing file.
+	moveAside() error
 
-	openCopy(s *standby) standbyCopy
+	openCopy(markUnready func()) standbyCopy
 	openWriter(ctx context.Context, p *primary) (writer, error)
 }
 
 // standbyCopy is the file of a standby. It saves its position in the state directory.
 type standbyCopy interface {
 	usable() bool
-	checkFile(always bool) error
+	checkFile(ctx context.Context, always bool) error
 	lastVerified() time.Time // when checkFile last read every page
 	advance(ctx context.Context, limit uint64) error
+	// enter moves a file that is at the base of an epoch into that epoch.
+	enter(epoch uint64) error
 	restore(ctx context.Context, database string, p replica.Point) error
-	// canLead fails if this host lacks the space or the program to be the primary.
+	// canLead fails if this host lacks the space or the access to be the primary.
 	canLead(ctx context.Context) error
 	// checkReaders fails if a transaction would block a promotion.
 	checkReaders() error
 	hold() error // locks readers out
 	release()
-	// makeWritable returns the bases of the files that have one, by their names in a directory or by "".
+	// bases returns the bases of the files that have one, by their names in a directory or by "".
 	// at is the position of the held copy.
-	makeWritable(at replica.Position) (map[string]*base, error)
+	bases(at replica.Position) map[string]*base
 	close()
 }
 
@@ -75,29 +76,34 @@ type writer interface {
 	spawn() (*process, error)
 	// flush gives up after patience without progress.
 	flush(patience time.Duration) error
+	// flushLocked follows flush before a seal. It uploads again, and lets no later commit in.
+	flushLocked(patience time.Duration) error
 	close()
-	// afterClose returns the revision of the file without its WAL, and whether another program can write to it.
-	afterClose() (checkpointed int64, otherWriter bool)
+	// These two follow close.
+	hasOtherWriter() bool
+	checkpointedRevision() int64 // of the file without its WAL
 }
 
 type localDisk struct{ *node }
 
-func (d localDisk) present() bool                   { return exists(d.Path) }
-func (d localDisk) inUse() bool                     { return dbfile.InUse(d.Path) }
-func (d localDisk) openCopy(s *standby) standbyCopy { return newFileCopy(d.database, s.markUnready) }
+func (d localDisk) present() bool { return d.fileOwner.present(d.Force) }
 
-func (localDisk) admitMembers(context.Context, evidence) error { return nil }
+func (d localDisk) inspect(ctx context.Context, e *evidence) error { return d.inspectAll(ctx, e) }
 
-func (d localDisk) fence() error {
-	_, err := dbfile.Fence(d.Path)
-	return err
+func (d localDisk) carryOut(ctx context.Context, r plan.Request) error { return d.carryOutAll(ctx, r) }
+
+func (d localDisk) checkPrograms(ctx context.Context) error {
+	if _, err := exec.LookPath(d.Litestream); err != nil {
+		return err
+	}
+	return checkCommand(ctx, d.Exec, d.Environ)
 }
 
-func (d localDisk) remove(label string) error {
-	if label == "" {
-		return d.discard()
+func (d localDisk) openCopy(markUnready func()) standbyCopy {
+	if d.directory != nil {
+		return newDirectoryCopy(d.directory, markUnready)
 	}
-	return removeDatabase(d.Path + "." + label)
+	return newFileCopy(d.database, markUnready)
 }
 
 func (localDisk) openWriter(ctx context.Context, p *primary) (_ writer, err error) {
@@ -145,9 +151,27 @@ func (w localWriter) restrain(app *process) {
 	stop()
 }
 
-func (w localWriter) close() { w.db.Close() }
+// startLitestream starts Litestream for the monitor's epoch.
+func (w localWriter) startLitestream() (err error) {
+	spec := litestreamSpec{
+		program: w.Litestream, path: w.Path, dir: w.dir, access: w.Bucket, epoch: w.monitor.epoch.Number,
+		retention: w.Retention, environ: w.Environ, output: w.Stderr,
+	}
+	if w.litestream, err = spec.start(); err != nil {
+		return err
+	}
+	w.litestreamPID.Store(int64(w.litestream.pid))
+	return nil
+}
 
-func (w localWriter) afterClose() (checkpointed int64, otherWriter bool) {
-	checkpointed, _ = dbfile.CheckpointedRevision(w.Path)
-	return checkpointed, dbfile.HasWriter(w.Path) || slices.ContainsFunc(w.monitor.files.list(), func(f *member) bool { return dbfile.HasWriter(f.Path) })
+func (w localWriter) syncLitestream(ctx context.Context, upload bool) (uint64, error) {
+	return syncLitestream(ctx, w.dir, w.Path, upload)
+}
+
+func (w localWriter) close()               { w.db.Close() }
+func (w localWriter) hasOtherWriter() bool { return w.hasWriter() }
+
+func (w localWriter) checkpointedRevision() int64 {
+	revision, _ := dbfile.CheckpointedRevision(w.Path)
+	return revision
 }

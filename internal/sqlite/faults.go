@@ -90,8 +90,8 @@ var rules = notify.Rules{
 		"Fix the receiver, then run `holdfast notify test --sqlite DB` on that host."),
 	kindReplicaDamaged: atOnce(rule(notify.Critical, "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
-	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database. The next such change replaces a file whose name ends in .modified.",
-		"Find the program, such as a cron job or a migration, and start it from --exec. Take the rows that you need from the kept file. If nothing has written, check the disk. "+rollbackHint)),
+	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database.",
+		"Find the program, such as a migration, and run it on the primary. Take the rows that you need from the kept file. If nothing has written, check the disk. "+rollbackHint)),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
@@ -122,15 +122,17 @@ func primaryChange(p Promotion, host string) notify.Fault {
 		}
 	}
 	switch {
+	case p.Sealed:
 	case p.Lossless:
+		f.Meaning = p.OldHost + " uploaded every commit before it stopped. Its file was not sealed, so anything written there since is missing."
 	case p.last.OtherWriter && p.Parent.TXID >= p.last.TXID:
 		f.Severity = notify.Warning
-		f.Meaning = "The application's commits were all kept. Another program, such as a console, had the database open on " + p.OldHost + ". What it writes now reaches only that host's old file."
-		f.Action = "Close that program. If it has written since, take those rows from DB.old-TIME."
+		f.Meaning = "The application's commits were all kept. Another program, such as a console, had a write transaction open on " + p.OldHost + ". What it commits reaches only that host's file."
+		f.Action = "End that transaction. The host then rejoins, and keeps any such rows in DB.old-TIME."
 	default:
 		f.Severity = notify.Critical
 		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file has them, unless it was deleted."
-		f.Action = "If that file still exists, take what you need from it. The old primary renames it to DB.old-TIME when it rejoins."
+		f.Action = "If that file still exists, take what you need from it. The old primary copies it to DB.old-TIME when it rejoins."
 	}
 	if !p.Fenced {
 		f.Action = "Make sure that the old primary's application is stopped. " + f.Action
@@ -147,7 +149,7 @@ func replicaDamage(host string, at time.Time, cause error) notify.Fault {
 
 // strayWrite is told once a day, because a cron job repeats it.
 func strayWrite(host, node, kept string, at time.Time) notify.Fault {
-	f := newFault(kindStandbyChanged, host, "", fmt.Sprintf("a database on %s was changed or replaced while that host was a standby or stopped, and is now %s", host, kept))
+	f := newFault(kindStandbyChanged, host, "", fmt.Sprintf("a database on %s was changed, created or replaced while that host was a standby or stopped, and is kept as %s", host, kept))
 	f.Key, f.Event = fmt.Sprint(kindStandbyChanged, "/", node, "/", at.UTC().Format(time.DateOnly)), true
 	return f
 }
@@ -253,6 +255,9 @@ func (s situation) faults() (all []notify.Fault) {
 
 // followsFromDeploy reports whether a fault is only about standbys that were stopped cleanly, or that catch up after a handover.
 func (s situation) followsFromDeploy(f notify.Fault) bool {
+	if s.health.has(replica.AlarmNoPrimary) { // an outage during planned work is an incident
+		return false
+	}
 	if f.Kind == replica.AlarmStandby && f.Source == s.self.Node {
 		return s.health.restoring && s.inRole < deployLimit && !s.cutOff()
 	}

@@ -238,3 +238,22 @@ func TestDownloadOfAStandbyIsPlannedForAWhile(t *testing.T) {
 		}
 	}
 }
+
+func TestOutageDuringADownloadIsAnIncident(t *testing.T) {
+	s := situation{self: replica.Notifier{Host: "b", Node: "b"}, inRole: time.Minute}
+	s.health = Health{Role: roleStandby, restoring: true, Alarms: []replica.Alarm{{Name: replica.AlarmStandby}, {Name: replica.AlarmNoPrimary}}}
+	faults := s.faults()
+	planned := slices.ContainsFunc(faults, func(f notify.Fault) bool { return f.Planned != "" })
+	if len(faults) != 2 || faults[1].Severity != notify.Critical || planned {
+		t.Errorf("%+v", faults)
+	}
+}
+
+func TestOnlyASealProvesThatNothingWasLost(t *testing.T) {
+	for _, sealed := range []bool{false, true} {
+		f := primaryChange(Promotion{Lossless: true, Sealed: sealed, Fenced: true}, "b")
+		if (f.Meaning == "Nothing was lost.") != sealed || f.Severity != notify.Info {
+			t.Errorf("sealed %t: %+v", sealed, f)
+		}
+	}
+}

@@ -106,7 +106,7 @@ func (s *fileSet) run(ctx context.Context) {
 	jobs.Go(func() { every(ctx, samplePeriod, s.record) })
 	jobs.Wait()
 	for _, f := range s.list() {
-		jobs.Go(f.close)
+		jobs.Go(f.shut)
 	}
 	jobs.Wait()
 }
@@ -311,8 +311,7 @@ func (s *fileSet) drop(f *member) {
 	s.retire(f.current.Load().epoch.Number)
 	s.update(func() { delete(s.members, f.name) })
 	f.db.Release()
-	f.dir.close()
-	_ = os.RemoveAll(f.dir.path(""))
+	_ = f.dir.destroy()
 }
 
 func (s *fileSet) retire(stream uint64) { s.update(func() { s.retired[stream] = time.Now() }) }

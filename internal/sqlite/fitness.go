@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -20,9 +18,7 @@ import (
 
 const (
 	fitnessPoll   = 250 * time.Millisecond
-	probeSize     = 256 << 10
 	probeLimit    = 30 * time.Second // a disk that is only busy answers sooner
-	reserveSize   = 32 << 20
 	reserveInodes = 256
 	slowestUpload = 64 << 10        // bytes per second
 	resignFlush   = 2 * time.Second // without progress of the last upload
@@ -125,7 +121,7 @@ func (m *monitor) uploadFault(bucketWorks bool) error {
 		return nil
 	}
 	if cause == nil || still < requestTimeout {
-		size := fileSize(m.p.stagedFile(m.epoch.Number, txid+1))
+		size := fileSize(m.p.dir.stagedFile(m.epoch.Number, txid+1))
 		if size == 0 { // Litestream may be writing a snapshot
 			size = fileSize(m.p.Path) + fileSize(m.p.Path+"-wal")
 		}
@@ -136,22 +132,6 @@ func (m *monitor) uploadFault(bucketWorks bool) error {
 	return fmt.Errorf("%w: %w", errUpload, cmp.Or(cause, fmt.Errorf("none has finished for %s", stuck.Round(time.Second))))
 }
 
-func fileSize(path string) int64 {
-	if info, err := os.Stat(path); err == nil {
-		return info.Size()
-	}
-	return 0
-}
-
-func mayWrite(path string) error {
-	for _, p := range []string{path, path + "-wal", path + "-shm", filepath.Dir(path)} {
-		if err := unix.Access(p, unix.R_OK|unix.W_OK); err != nil && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("cannot write to %s: %w", p, err)
-		}
-	}
-	return nil
-}
-
 // resign stops the primary so that a standby takes over.
 func (p *primary) resign(cause error) error {
 	p.Log.Error("giving up the primary role", "reason", cause)
@@ -160,17 +140,9 @@ func (p *primary) resign(cause error) error {
 		p.Log.Error("handover incomplete", "error", err)
 	}
 	if errors.Is(cause, dbfile.ErrReplaced) {
-		return errors.Join(fmt.Errorf("%w: %w", errResigned, cause), p.abandonFile())
+		return errors.Join(fmt.Errorf("%w: %w", errResigned, cause), p.becomeStandby(context.Background()))
 	}
 	return fmt.Errorf("%w: %w", errResigned, cause)
-}
-
-// abandonFile keeps whatever is left of a lost file from becoming the primary's again.
-func (n *node) abandonFile() error {
-	if err := n.disk.setAside(datedLabel()); err != nil {
-		return err
-	}
-	return n.becomeStandby()
 }
 
 // diskProbe runs a test that may hang on the disk. It is safe for concurrent use.
@@ -212,7 +184,7 @@ func (d localDisk) writable() error {
 	}
 	return d.probe.result(func() error {
 		err := d.dir.tryWrite()
-		if errors.Is(err, unix.ENOSPC) && d.discardCopies() {
+		if errors.Is(err, unix.ENOSPC) && d.removeReplicated() {
 			err = d.dir.tryWrite()
 		}
 		if err != nil {
@@ -220,42 +192,4 @@ func (d localDisk) writable() error {
 		}
 		return nil
 	}, 3*fitnessPoll/2, 0)
-}
-
-// tryWrite takes some space and gives it back. Unlike statfs, that also sees quotas and a read-only disk.
-func (d *stateDir) tryWrite() error {
-	f, err := d.tempFile()
-	if err != nil {
-		return errors.Unwrap(err)
-	}
-	defer f.Close()
-	if err = unix.Fallocate(int(f.Fd()), 0, 0, probeSize); errors.Is(err, unix.EOPNOTSUPP) {
-		_, err = f.Write(make([]byte, probeSize))
-	}
-	return err
-}
-
-// reserve sets space and some files aside, so that the last commits can be uploaded from a full disk.
-func (d *stateDir) reserve(files uint64) {
-	d.releaseReserve()
-	var disk unix.Statfs_t
-	var limit unix.Rlimit
-	if unix.Statfs(d.path(""), &disk) != nil || unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
-		return
-	}
-	for range 1 + min(disk.Ffree/8, limit.Cur/16, files) {
-		if f, err := d.tempFile(); err == nil {
-			d.reserved = append(d.reserved, f)
-		}
-	}
-	if len(d.reserved) > 0 {
-		_ = unix.Fallocate(int(d.reserved[0].Fd()), 0, 0, min(d.free()/16, reserveSize))
-	}
-}
-
-func (d *stateDir) releaseReserve() {
-	for _, f := range d.reserved {
-		_ = f.Close()
-	}
-	d.reserved = nil
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -85,13 +86,6 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 	w.reports, w.changed, w.known = next, changed, true
 }
 
-// alone reports whether the last listing showed no other host.
-func (w *hostWatch) alone() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.known && len(w.reports) == 0
-}
-
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -102,16 +96,24 @@ func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 	return all
 }
 
-// hasStandby reports whether another host may take over. It asks the bucket, because a deploy has just restarted the standbys.
-func (n *node) hasStandby() bool {
+// standbys says whether another host may take over. It asks the bucket, because a deploy has just restarted the standbys.
+func (n *node) standbys() plan.Standbys {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	nodes, err := n.replica.Nodes(ctx)
 	if err != nil {
-		return false
+		return plan.MayTakeOver
 	}
-	reports, _ := n.replica.Reports(ctx, nodes)
-	return slices.ContainsFunc(reports, func(r replica.Report) bool { return r.Node != n.dir.owner.Node && r.Role != replica.RoleStopped })
+	nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == n.dir.owner.Node })
+	if len(nodes) == 0 {
+		return plan.NoStandby
+	}
+	reports, _ := n.replica.Reports(ctx, nodes) // it leaves out those that it cannot read
+	stopped := slices.DeleteFunc(reports, func(r replica.Report) bool { return r.Role != replica.RoleStopped })
+	if len(stopped) == len(nodes) {
+		return plan.AllStopped
+	}
+	return plan.MayTakeOver
 }
 
 // watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.
@@ -184,7 +186,7 @@ func (s *standby) assess(ctx context.Context) {
 	if !s.automatic {
 		return
 	}
-	err := s.copy.checkFile(false)
+	err := s.copy.checkFile(ctx, false)
 	if err == nil && (!s.copy.usable() || s.restores > 0) {
 		err = errors.New("its file is not restored yet")
 	}
@@ -194,7 +196,7 @@ func (s *standby) assess(ctx context.Context) {
 			err = s.copy.checkReaders()
 		}
 		if err == nil {
-			err = s.copy.canLead(ctx)
+			err = s.canLead(ctx)
 		}
 	}
 	s.mu.Lock()
@@ -208,7 +210,7 @@ func (s *standby) waitingFor() string {
 	switch {
 	case s.automatic && !s.reported.Load():
 		return "its first report to reach the bucket"
-	case s.uncounted:
+	case s.upstream.view().uncounted:
 		return "the primary to count its promise: if this lasts, check --peer-address, the token and the firewall"
 	}
 	return ""

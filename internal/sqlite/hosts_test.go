@@ -8,7 +8,7 @@ import (
 )
 
 func currentStandby() *standby {
-	s := &standby{node: &node{database: &database{}}, ready: true, current: time.Now(), assessed: time.Now()}
+	s := &standby{node: &node{fileOwner: &fileOwner{database: &database{}}}, ready: true, current: time.Now(), assessed: time.Now()}
 	s.automatic, s.MaxLag = true, time.Minute
 	return s
 }
@@ -30,7 +30,7 @@ func TestStandbyIsHealthyOnceOthersCountOnIt(t *testing.T) {
 	} {
 		s := currentStandby()
 		s.reported.Store(c.reported)
-		s.uncounted = uncounted(replica.Heartbeat{Time: time.Now(), State: replica.Running, Promises: c.promises}, c.member)
+		s.upstream.record(primaryView{uncounted: uncounted(replica.Heartbeat{Time: time.Now(), State: replica.Running, Promises: c.promises}, c.member)})
 		if h := s.health(); h.healthy() != c.healthy || (h.WaitingFor == "") != c.healthy || !h.FailoverReady {
 			t.Errorf("%s: %+v", name, h)
 		}

@@ -5,8 +5,10 @@ import (
 	"crypto/subtle"
 	"encoding/json"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -66,6 +68,7 @@ func (h *Health) healthy() bool {
 func (n *node) currentHealth() Health {
 	h := (*n.health.Load())()
 	h.Alarms = append([]replica.Alarm{}, h.Alarms...)
+	n.amendStarting(&h)
 	n.notices.amend(&h)
 	return h
 }
@@ -200,4 +203,19 @@ func (n *node) logAlarms(ctx context.Context) {
 		}
 		before = now
 	})
+}
+
+// stateSize returns the bytes in the state directories.
+func (n *node) stateSize() (bytes int64) {
+	dir := n.dir.path("")
+	if n.directory != nil {
+		dir = filepath.Dir(n.Path)
+	}
+	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {
+		if info != nil && info.Mode().IsRegular() {
+			bytes += info.Size()
+		}
+		return nil
+	})
+	return bytes
 }

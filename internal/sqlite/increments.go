@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	batchFiles   = 64
-	batchBytes   = 128 << 20
-	maxIncrement = 128 << 20 // a larger one is left to a restore, which locks readers out only for changed pages
+	parallelDownloads = 16
+	batchFiles        = 64
+	batchBytes        = 128 << 20
+	maxIncrement      = 128 << 20 // a larger one is left to a restore, which locks readers out only for changed pages
 )
 
 // errGap means that the increments in the bucket cannot bring the standby up to date.
@@ -37,9 +38,9 @@ func (c *fileCopy) advance(ctx context.Context, limit uint64) error {
 	var size int64
 	for found := uint64(0); ; {
 		next := c.dir.Position.TXID + uint64(len(batch)) + 1
-		count := min(max(found, 1), parallelReads)
+		count := min(max(found, 1), parallelDownloads)
 		if limit != unbounded {
-			count = min(max(limit+1, next)-next, parallelReads)
+			count = min(max(limit+1, next)-next, parallelDownloads)
 		}
 		if size > batchBytes/8 {
 			count = min(count, 2)

@@ -6,11 +6,21 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/superfly/ltx"
+
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 // This file tells a primary's own file from a copy that was put in its place.
+
+// Reasons why a file is not the newest state.
+var (
+	errStale   = errors.New("stale copy")
+	errUndated = errors.New("copy of unknown age")
+	errForeign = errors.New("another file is at the path")
+)
+
+const rollbackHint = "To go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true."
 
 // inspect fills in what the file says about itself. It may checkpoint the file.
 func (d *database) inspect(ctx context.Context, e *evidence) error {
@@ -18,6 +28,7 @@ func (d *database) inspect(ctx context.Context, e *evidence) error {
 		return err
 	}
 	header, _ := dbfile.ReadHeader(d.Path) // Open explains a file that cannot be read
+	content, _ := dbfile.ReadContent(d.Path)
 	db, err := dbfile.Open(ctx, d.Path)
 	if err != nil {
 		return err
@@ -26,6 +37,10 @@ func (d *database) inspect(ctx context.Context, e *evidence) error {
 	e.marker, err = db.Marker()
 	e.empty = db.Empty()
 	e.wal, _ = db.WAL() // a file without a WAL proves nothing
+	e.sealed = content == dbfile.Sealed
+	if e.sealed {
+		e.wal = e.wal.BeforeSeal()
+	}
 	e.locked = db.Writer().Open
 	e.backup = header.Copied && e.wal.Frames == 0
 	e.overwritten = e.ownEpoch() && d.wasOverwritten()
@@ -48,7 +63,7 @@ func (d *database) checkWAL(e evidence) error {
 	if !d.changedAfterStaging(e.current.Number) || dbfile.FullyCheckpointed(d.Path) {
 		return nil
 	}
-	withWAL, _ := dbfile.PeekMarker(d.Path) // fails on a fenced or corrupt file
+	withWAL, _ := dbfile.PeekMarker(d.Path) // fails on a corrupt file
 	older := file.Revision < max(withWAL.Revision, e.beat.Revision)
 	if !older && dbfile.InUse(d.Path) { // another program has written since a checkpoint
 		return nil
@@ -57,7 +72,7 @@ func (d *database) checkWAL(e evidence) error {
 		return foreign
 	}
 	d.Log.Warn("the file changed after the last upload, so it needs a new snapshot", "path", d.Path)
-	if err := os.RemoveAll(d.dir.path(replica.Dir(e.current.Number))); err != nil {
+	if err := d.dir.removeEpoch(e.current.Number); err != nil {
 		return fmt.Errorf("remove Litestream's local files: %w", err)
 	}
 	return nil
@@ -65,24 +80,21 @@ func (d *database) checkWAL(e evidence) error {
 
 // changedAfterStaging reports whether the file was written or replaced after Litestream last read a commit.
 func (d *database) changedAfterStaging(epoch uint64) bool {
-	if _, intact := d.loadSeal(); intact {
+	if _, intact := d.loadStamp(); intact {
 		return false
 	}
-	staged := d.lastStaged(epoch)
-	return staged.MaxTXID > 0 && changeTime(d.Path)/1e6 > staged.Timestamp // a copy may bring an old mtime
+	return isAfter(changeTime(d.Path), d.dir.lastStaged(epoch)) // a copy may bring an old mtime
 }
 
-// checkOverwritten looks for a copy over the open file, and records it for the next start.
-func (p *primary) checkOverwritten() {
-	if p.db.CheckOverwritten(); p.db.Overwritten() && !p.wasOverwritten() {
-		_ = os.WriteFile(p.dir.path(overwrittenFile), nil, 0o600) // the next call retries
-	}
+// isAfter reports whether a ctime is later than Litestream's local file, if there is one.
+func isAfter(ctime int64, staged ltx.Header) bool {
+	return staged.MaxTXID > 0 && ctime/1e6 > staged.Timestamp
 }
 
-// watchOverwrite has Litestream stopped after a copy over the open file. Its next snapshot would put that into the replica.
-func (m *monitor) watchOverwrite() {
-	if m.p.checkOverwritten(); m.p.db.Overwritten() {
-		offer(m.stalled, dbfile.ErrReplaced)
+// recordOverwrite tells the next start that a copy has overwritten the open file.
+func (d *database) recordOverwrite() {
+	if !d.wasOverwritten() {
+		_ = os.WriteFile(d.dir.path(overwrittenFile), nil, 0o600) // the next call retries
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -20,37 +19,134 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
-// Each of these labels names one kept file, which the next one replaces.
-const (
-	replicatedLabel = "replicated" // has no commits of its own
-	modifiedLabel   = "modified"   // a standby's file that another program changed
-)
+// keptLocally is the number of dated copies that stay on the disk. Older ones move to the bucket.
+const keptLocally = 3
 
-const (
-	keptLocally = 3 // dated copies; older ones move to the bucket
-	tidyPeriod  = time.Minute
-)
-
-var (
-	journalSuffixes = []string{"", "-wal", "-shm", "-journal"}
-	keptName        = regexp.MustCompile(`^(.+)\.(old-\d{8}T\d{6}\.\d{3}|` + replicatedLabel + `|` + modifiedLabel + `)(-wal|-shm|-journal)?$`)
-)
-
-func datedLabel() string { return "old-" + time.Now().UTC().Format("20060102T150405.000") }
-
-func removeDatabase(path string) error {
-	if err := removeIfPresent(path); err != nil {
+// keep copies a sealed file with its journal to a name of its own. The copy is writable.
+func (d *database) keep(ctx context.Context, modified, stray bool) error {
+	if err := d.owner.makeRoom(ctx, fileSize(d.Path)+fileSize(d.Path+"-wal"), "a copy of "+d.Path); err != nil {
 		return err
 	}
-	return removeJournals(path)
+	partial := filepath.Join(filepath.Dir(d.Path), "."+filepath.Base(d.Path)+".keep")
+	defer func() { _ = removeDatabase(partial) }()
+	if err := copyDatabase(d.Path, partial); err != nil {
+		return err
+	}
+	if isDatabase(partial) {
+		if _, err := unsealFile(partial); err != nil {
+			return err
+		}
+	}
+	kept := freeDatedName(d.Path)
+	if modified {
+		if err := moveDatabase(d.Path+"."+modifiedLabel, kept); err != nil {
+			return err
+		}
+		kept = d.Path + "." + modifiedLabel
+	}
+	if stray { // first, because a restart finds nothing to report once the file is kept and discarded
+		d.owner.reportStray(kept)
+	}
+	if err := moveDatabase(partial, kept); err != nil {
+		return err
+	}
+	d.Log.Warn("kept old file", "path", kept)
+	return nil
+}
+
+// freeDatedName returns a name under which nothing is kept yet.
+func freeDatedName(path string) string {
+	for at := time.Now(); ; at = at.Add(time.Millisecond) {
+		name := path + "." + datedLabel(at)
+		if !exists(name) && !exists(name+"-wal") && !exists(name+"-journal") {
+			return name
+		}
+	}
+}
+
+// copyDatabase copies the journals first. A checkpoint meanwhile writes only pages that the copied WAL has too.
+func copyDatabase(from, to string) error {
+	if err := removeDatabase(to); err != nil {
+		return err
+	}
+	for _, suffix := range []string{"-wal", "-journal", ""} {
+		if fileSize(from+suffix) == 0 {
+			continue
+		}
+		if err := copyFile(from+suffix, to+suffix); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func copyFile(from, to string) error {
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	info, err := source.Stat()
+	if err != nil {
+		return err
+	}
+	target, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	if _, err := io.Copy(target, source); err != nil {
+		return err
+	}
+	return target.Sync()
+}
+
+// moveDatabase renames whatever exists of a file that is not the host's database, and of its journals.
+func moveDatabase(from, to string) error {
+	for _, suffix := range []string{"-wal", "-shm", "-journal", ""} {
+		if !exists(from + suffix) {
+			continue
+		}
+		if err := renameNew(from+suffix, to+suffix); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// moveAside frees a path that has no database file. SQLite would apply a leftover journal to the next file there.
+func (d *database) moveAside() error {
+	if err := dbfile.Disconnect(d.Path); err != nil {
+		d.Log.Warn("another program has the deleted file open, and must reconnect: its writes reach only that file", "path", d.Path, "error", err)
+	}
+	if err := removeIfPresent(d.Path + "-shm"); err != nil {
+		return err
+	}
+	kept := freeDatedName(d.Path)
+	for _, suffix := range []string{"-wal", "-journal", ""} {
+		from := d.Path + suffix
+		switch {
+		case !exists(from), suffix == "" && isRegular(from): // a program has just created it
+		case isRegular(from) && fileSize(from) == 0:
+			if err := os.Remove(from); err != nil {
+				return err
+			}
+		default:
+			if err := renameNew(from, kept+suffix); err != nil {
+				return err
+			}
+			d.Log.Warn("kept old file", "path", kept+suffix)
+		}
+	}
+	return nil
 }
 
 // keptFiles returns the paths of the files that were set aside, by label.
-func (n *node) keptFiles() map[string][]string {
-	kept, dir, single := map[string][]string{}, n.home, n.directory == nil
+func (o *fileOwner) keptFiles() map[string][]string {
+	kept, dir, single := map[string][]string{}, o.home, o.directory == nil
 	visit := func(name string, e fs.DirEntry) {
 		m := keptName.FindStringSubmatch(name)
-		if m == nil || !e.Type().IsRegular() || single && m[1] != filepath.Base(n.Path) {
+		if m == nil || !e.Type().IsRegular() || single && m[1] != filepath.Base(o.Path) {
 			return
 		}
 		// In a directory, a file of the application may have such a name too.
@@ -69,50 +165,43 @@ func (n *node) keptFiles() map[string][]string {
 	return kept
 }
 
-func isDatabase(path string) bool {
-	found, _ := dbfile.Sniff(path)
-	return found
-}
-
-// discardCopies deletes the kept files that hold none of the application's commits, and reports whether there were any.
-func (n *node) discardCopies() (found bool) {
-	kept := n.keptFiles()
-	for _, path := range slices.Concat(kept[replicatedLabel], kept[modifiedLabel]) {
+// removeReplicated deletes the copies that earlier releases kept although they have no commits of their own. It reports whether there were any.
+func (o *fileOwner) removeReplicated() (found bool) {
+	for _, path := range o.keptFiles()[replicatedLabel] {
 		if removeDatabase(path) == nil {
-			n.Log.Warn("deleted a kept file to free disk space", "path", path)
+			o.Log.Warn("deleted a kept file to free disk space", "path", path)
 			found = true
 		}
 	}
 	return found
 }
 
-// makeRoom frees size bytes for a standby if its own kept files are in the way.
-func (n *node) makeRoom(ctx context.Context, size int64, purpose string) error {
-	if n.dir.free() >= size || !n.follows {
-		return n.requireSpace(size, purpose)
+// makeRoom fails unless the disk has size bytes free, or has them once the kept files are in the bucket.
+func (o *fileOwner) makeRoom(ctx context.Context, size int64, purpose string) error {
+	if o.dir.free() >= size || !o.mayOffload() {
+		return o.requireSpace(size, purpose)
 	}
-	n.discardCopies()
-	err := n.offloadWhile(ctx, func(int) bool { return n.dir.free() < size })
-	return errors.Join(n.requireSpace(size, purpose), err)
+	o.removeReplicated()
+	for _, path := range o.keptFiles()[modifiedLabel] { // in the bucket, a later one of that name would replace it
+		_ = moveDatabase(path, freeDatedName(strings.TrimSuffix(path, "."+modifiedLabel))) // otherwise it stays
+	}
+	err := o.offloadWhile(ctx, func(int) bool { return o.dir.free() < size })
+	return errors.Join(o.requireSpace(size, purpose), err)
 }
 
-// tidy bounds the number of kept files.
-func (n *node) tidy(ctx context.Context) {
-	for n.tidyNow.await(ctx, tidyPeriod) {
-		if err := n.offloadWhile(ctx, func(kept int) bool { return kept > keptLocally }); err != nil && ctx.Err() == nil {
-			n.Log.Warn("cannot move a kept file to the bucket", "error", err)
-		}
-	}
+// limitKept bounds the number of kept files on the disk.
+func (o *fileOwner) limitKept(ctx context.Context) error {
+	return o.offloadWhile(ctx, func(kept int) bool { return kept > keptLocally })
 }
 
 // offloadWhile moves dated files to the bucket, oldest first. They may be the only copy of a commit, so none is ever deleted.
-func (n *node) offloadWhile(ctx context.Context, needed func(kept int) bool) error {
-	if !n.automatic || !n.joined.Load() {
+func (o *fileOwner) offloadWhile(ctx context.Context, needed func(kept int) bool) error {
+	if !o.mayOffload() {
 		return nil
 	}
-	n.offloading.Lock()
-	defer n.offloading.Unlock()
-	kept := n.keptFiles()
+	o.offloading.Lock()
+	defer o.offloading.Unlock()
+	kept := o.keptFiles()
 	delete(kept, replicatedLabel)
 	delete(kept, modifiedLabel)
 	for i, label := range slices.Sorted(maps.Keys(kept)) {
@@ -120,7 +209,7 @@ func (n *node) offloadWhile(ctx context.Context, needed func(kept int) bool) err
 			break
 		}
 		for _, path := range kept[label] {
-			if err := n.offload(ctx, path); err != nil {
+			if err := o.offload(ctx, path); err != nil {
 				return err
 			}
 		}
@@ -129,29 +218,29 @@ func (n *node) offloadWhile(ctx context.Context, needed func(kept int) bool) err
 }
 
 // offload leaves a file alone while a program has it open.
-func (n *node) offload(ctx context.Context, path string) error {
+func (o *fileOwner) offload(ctx context.Context, path string) error {
 	if dbfile.InUse(path) {
 		return nil
 	}
-	name := n.dir.owner.Node + strings.TrimPrefix(path, n.home)
+	name := o.dir.owner.Node + strings.TrimPrefix(path, o.home)
 	for _, suffix := range []string{"", "-wal", "-journal"} {
 		if exists(path + suffix) {
-			if err := n.upload(ctx, path+suffix, name+suffix); err != nil {
+			if err := o.upload(ctx, path+suffix, name+suffix); err != nil {
 				return fmt.Errorf("move %s to the bucket: %w", path+suffix, err)
 			}
 		}
 	}
-	n.Log.Warn("moved a kept file to the bucket", "path", path, "url", n.replica.URL()+"/"+replica.KeptDir+name)
+	o.Log.Warn("moved a kept file to the bucket", "path", path, "url", o.replica.URL()+"/"+replica.KeptDir+name)
 	return removeDatabase(path)
 }
 
-func (n *node) upload(ctx context.Context, path, name string) error {
+func (o *fileOwner) upload(ctx context.Context, path, name string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return n.replica.Keep(ctx, name, f, func(stored io.Reader) error {
+	return o.replica.Keep(ctx, name, f, func(stored io.Reader) error {
 		want, got := sha256.New(), sha256.New()
 		_, err := io.Copy(want, io.NewSectionReader(f, 0, 1<<62))
 		_, readErr := io.Copy(got, stored)

@@ -7,18 +7,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"net/url"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/superfly/ltx"
-
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -58,10 +57,10 @@ type litestreamConfig struct {
 	} `json:"dbs"`
 }
 
-func (o *Options) checkLitestream(ctx context.Context) error {
+func checkLitestream(ctx context.Context, program string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // a host that is stopping may still have to save its state
 	defer cancel()
-	out, err := exec.CommandContext(ctx, o.Litestream, "version").Output()
+	out, err := exec.CommandContext(ctx, program, "version").Output()
 	if err != nil {
 		return invalid("cannot run Litestream: %w; %s", err, InstallHint)
 	}
@@ -69,28 +68,40 @@ func (o *Options) checkLitestream(ctx context.Context) error {
 	version := strings.TrimPrefix(strings.TrimSpace(string(out)), "v")
 	_, _ = fmt.Sscanf(version, "0.5.%d", &patch)
 	if patch < minLitestreamPatch && !strings.HasPrefix(version, "(development build") {
-		return invalid("%s is version %.40q, but holdfast needs Litestream 0.5.%d or a later 0.5; %s", o.Litestream, version, minLitestreamPatch, InstallHint)
+		return invalid("%s is version %.40q, but holdfast needs Litestream 0.5.%d or a later 0.5; %s", program, version, minLitestreamPatch, InstallHint)
 	}
 	return nil
 }
 
-func (d *database) litestreamConfig(epoch uint64) (c litestreamConfig) {
-	u, _ := url.Parse(d.Bucket.URL) // replica.Open has validated it
-	c.Logging.Level, c.DBs[0].Path = "warn", d.Path
+// litestreamSpec is the work of one Litestream process.
+type litestreamSpec struct {
+	program   string
+	path      string
+	dir       *stateDir
+	access    bucket.Options
+	epoch     uint64
+	retention time.Duration
+	environ   []string
+	output    io.Writer
+}
+
+func (s litestreamSpec) config() (c litestreamConfig) {
+	u, _ := url.Parse(s.access.URL) // replica.Open has validated it
+	c.Logging.Level, c.DBs[0].Path = "warn", s.path
 	r := &c.DBs[0].Replica
-	r.Type, r.Path = u.Scheme, path.Join("/", u.Path, replica.Dir(epoch))
+	r.Type, r.Path = u.Scheme, path.Join("/", u.Path, replica.Dir(s.epoch))
 	if u.Scheme == "s3" {
 		r.Bucket, r.Path = u.Host, r.Path[1:]
-		r.Endpoint, r.Region, r.PathStyle = d.Bucket.Endpoint, d.Bucket.Region, d.Bucket.PathStyle
+		r.Endpoint, r.Region, r.PathStyle = s.access.Endpoint, s.access.Region, s.access.PathStyle
 	}
 	return c
 }
 
-// litestreamEnv makes Litestream use the credentials and certificates that we use.
-func (d *database) litestreamEnv() []string {
-	b, caFile := d.Bucket, d.Bucket.CAFile
+// env makes Litestream use the credentials and certificates that we use.
+func (s litestreamSpec) env() []string {
+	b, caFile := s.access, s.access.CAFile
 	env := []string{}
-	for _, entry := range d.Environ {
+	for _, entry := range s.environ {
 		switch name, value, _ := strings.Cut(entry, "="); {
 		case name == "AWS_CA_BUNDLE": // the SDK cannot add it to Litestream's HTTP client
 			caFile = cmp.Or(caFile, value)
@@ -114,55 +125,52 @@ func (d *database) litestreamEnv() []string {
 	return env
 }
 
-func (o *Options) snapshotPeriod() time.Duration {
-	return max(time.Minute, min(o.Retention, 24*time.Hour))
+// snapshotPeriod is the time between Litestream's snapshots.
+func snapshotPeriod(retention time.Duration) time.Duration {
+	return max(time.Minute, min(retention, 24*time.Hour))
 }
 
-// startLitestream starts Litestream for the monitor's epoch.
-func (p *primary) startLitestream() error {
-	epoch := p.monitor.epoch.Number
-	c := p.litestreamConfig(epoch)
+// start starts Litestream.
+func (s litestreamSpec) start() (*process, error) {
+	c, period := s.config(), snapshotPeriod(s.retention)
 	c.Socket.Enabled, c.Socket.Path = true, litestreamSocket
 	// A restore starts from the snapshot before its target, so that one must be kept too.
-	c.Snapshot.Interval, c.Snapshot.Retention = p.snapshotPeriod().String(), (p.Retention + p.snapshotPeriod()).String()
+	c.Snapshot.Interval, c.Snapshot.Retention = period.String(), (s.retention + period).String()
 	c.L0Check = "10m" // two listings each time, and each compaction does the same
 	// The uploader takes the place of Litestream's two timers.
 	db := &c.DBs[0]
-	db.Monitor, db.Replica.Sync, db.MetaPath = "24h", "24h", p.dir.path(replica.Dir(epoch))
+	db.Monitor, db.Replica.Sync, db.MetaPath = "24h", "24h", s.dir.path(replica.Dir(s.epoch))
 	db.Truncate = math.MaxInt32 // that checkpoint blocks writers for as long as a reader stays; see tendDatabase
 	data, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	file := p.dir.path("litestream.yml")
+	file := s.dir.path("litestream.yml")
 	if old, _ := os.ReadFile(file); !bytes.Equal(old, data) { // a restart must work on a full disk
 		if err := os.WriteFile(file, data, 0o600); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	cmd := exec.CommandContext(context.Background(), p.Litestream, "replicate", "-config", file, "-no-expand-env")
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = p.dir.path(""), p.litestreamEnv(), p.Stderr, p.Stderr
-	if p.litestream, err = startProcess(cmd, p.dir.handle); err == nil {
-		p.litestreamPID.Store(int64(p.litestream.pid))
-	}
-	return err
+	cmd := exec.CommandContext(context.Background(), s.program, "replicate", "-config", file, "-no-expand-env")
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.dir.path(""), s.env(), s.output, s.output
+	return startProcess(cmd, s.dir.handle)
 }
 
 var errNoLitestream = errors.New("no answer from Litestream")
 
 // syncLitestream has Litestream copy every commit to a local file. With upload, it also
 // waits until all such files are in the bucket, and returns the last one's TXID.
-func (d *database) syncLitestream(ctx context.Context, upload bool) (txid uint64, err error) {
+func syncLitestream(ctx context.Context, dir *stateDir, path string, upload bool) (txid uint64, err error) {
 	request := struct {
 		Path    string `json:"path"`
 		Wait    bool   `json:"wait"`
 		Timeout int    `json:"timeout"`
-	}{d.Path, upload, 24 * 3600} // its default of 30 s would abort a large snapshot
+	}{path, upload, 24 * 3600} // its default of 30 s would abort a large snapshot
 	var reply struct {
 		Error string `json:"error"`
 		TXID  uint64 `json:"replicated_txid"`
 	}
-	socket, err := d.dir.litestreamPath(ctx)
+	socket, err := dir.litestreamPath(ctx)
 	if err == nil { // a cancelled request could interrupt a checkpoint, so this one ends with Litestream
 		err = postJSON(context.WithoutCancel(ctx), socket, "/sync", request, &reply)
 	}
@@ -173,26 +181,4 @@ func (d *database) syncLitestream(ctx context.Context, upload bool) (txid uint64
 		return 0, fmt.Errorf("litestream: %s", reply.Error)
 	}
 	return reply.TXID, nil
-}
-
-// stagedFile is where Litestream keeps a transaction until it is uploaded and compacted.
-func (d *database) stagedFile(epoch, txid uint64) string {
-	return d.dir.path(replica.Dir(epoch) + "ltx/0/" + ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
-}
-
-// lastStaged returns the header of the last file that Litestream wrote locally, or the zero header.
-func (d *database) lastStaged(epoch uint64) (h ltx.Header) {
-	dir := d.dir.path(replica.Dir(epoch) + "ltx/0")
-	entries, _ := os.ReadDir(dir)
-	for _, e := range slices.Backward(entries) {
-		if filepath.Ext(e.Name()) != ".ltx" {
-			continue
-		}
-		if f, err := os.Open(filepath.Join(dir, e.Name())); err == nil {
-			h, _, _ = ltx.DecodeHeader(f)
-			_ = f.Close()
-		}
-		break
-	}
-	return h
 }

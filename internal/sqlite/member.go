@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -49,14 +50,14 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 	f.replaceEpoch = f.changeStream
 	defer func() {
 		if err != nil {
-			f.close()
+			f.shut()
 		}
 	}()
-	if f.writer, err = parent.disk.openWriter(ctx, f.primary); err != nil {
-		f.writer = nil
+	if err := n.carryOut(ctx, plan.Request{Event: plan.Lead}); err != nil {
 		return nil, err
 	}
-	if err := removeIfPresent(n.dir.path(stateFile)); err != nil {
+	if f.writer, err = parent.disk.openWriter(ctx, f.primary); err != nil {
+		f.writer = nil
 		return nil, err
 	}
 	stream := streamOf(s.monitor.epoch.Database, name, known.Stream)
@@ -151,7 +152,7 @@ func (f *member) halt() {
 	}
 }
 
-func (f *member) close() {
+func (f *member) shut() {
 	if f.halt(); f.writer != nil {
 		f.writer.close()
 	}

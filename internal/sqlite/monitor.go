@@ -13,31 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// signal wakes a job. Signals that it has not yet seen count as one.
-type signal chan struct{}
-
-func newSignal() signal { return make(signal, 1) }
-
-func (s signal) send() { offer(s, struct{}{}) }
-
-// await returns after a signal or after d, and reports whether ctx is still running.
-func (s signal) await(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-s:
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
-
-// offer sends value unless the channel is full.
-func offer[T any](c chan T, value T) {
-	select {
-	case c <- value:
-	default:
-	}
-}
-
 // monitor watches one epoch of a primary. Each job has its own goroutine, so a
 // request that hangs cannot delay an alarm or the fence.
 type monitor struct {
@@ -96,10 +71,9 @@ type monitor struct {
 
 // newMonitor continues after the position and the verified files of an earlier run, if any.
 func newMonitor(p *primary, e *replica.Epoch, txid uint64, verified []replica.Verified) *monitor {
-	now, options := time.Now(), p.Options
-	options.FenceAfter = p.keeper.Lease
+	now := time.Now()
 	m := &monitor{
-		p: p, epoch: e, timing: options.timing(), auditor: p.replica.Auditor(e.Number, verified), stop: func() {},
+		p: p, epoch: e, timing: p.leaseTiming(), auditor: p.replica.Auditor(e.Number, verified), stop: func() {},
 		txid: txid, audited: txid == 0, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
 		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: newSignal(),
 		beatNow: newSignal(), uploadNow: newSignal(), verifyNow: newSignal(), auditNow: newSignal(), hostsNow: newSignal(),

@@ -32,8 +32,8 @@ func eventually(t *testing.T, what string, condition func() bool) {
 func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	r, err := replica.Open(t.Context(), bucket.Options{URL: "file://" + t.TempDir()})
 	check(t, err)
-	n := &node{database: &database{replica: r}, clock: guard.Clock}
-	n.Options = Options{Path: filepath.Join(t.TempDir(), "db"), Interval: time.Second, MaxLag: time.Second, Retention: time.Hour, FenceAfter: time.Second, Log: slog.New(slog.DiscardHandler)}
+	n := &node{fileOwner: newFileOwner(filepath.Join(t.TempDir(), "db"), bucket.Options{}, r, slog.New(slog.DiscardHandler)), clock: guard.Clock}
+	n.Settings = Settings{Interval: time.Second, MaxLag: time.Second, Retention: time.Hour, FenceAfter: time.Second}
 	n.dir, err = lockStateDir(n.Path)
 	check(t, err)
 	defer n.dir.close()
@@ -87,7 +87,7 @@ func TestUploadsDoNotCountDuringAChangeOfEpoch(t *testing.T) {
 	check(t, r.Put(t.Context(), r.Increment(replica.Position{Epoch: 1, TXID: 2}).Key, bytes.NewReader(upload)))
 
 	for leaving, want := range map[bool]uint64{false: 2, true: 1} {
-		n := &node{database: &database{replica: r}}
+		n := &node{fileOwner: &fileOwner{database: &database{replica: r}}}
 		p := &primary{node: n, database: n.database, keeper: &failover.Keeper{}}
 		m := newMonitor(p, &replica.Epoch{Number: 1}, 1, nil)
 		m.uploading = true

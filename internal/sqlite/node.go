@@ -7,12 +7,10 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,33 +22,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Errors that callers tell apart with errors.Is.
-var (
-	ErrRefused = errors.New("refused")       // a safety check failed
-	ErrInvalid = errors.New("invalid input") // a path or an option is wrong
-)
-
-// classified is an error of a kind that does not show in its message.
-type classified struct{ cause, kind error }
-
-func (c classified) Error() string   { return c.cause.Error() }
-func (c classified) Unwrap() []error { return []error{c.cause, c.kind} }
-
-func refuse(format string, args ...any) error {
-	return classified{fmt.Errorf(format, args...), ErrRefused}
-}
-
-func invalid(format string, args ...any) error {
-	return classified{fmt.Errorf(format, args...), ErrInvalid}
-}
-
 // LagMargin is what the default MaxLag adds to the interval.
 const LagMargin = 5 * time.Second
 
 // Options configures a primary or a standby.
 type Options struct {
-	Path        string
-	Bucket      bucket.Options
+	Path   string
+	Bucket bucket.Options
+	Log    *slog.Logger
+	Settings
+}
+
+// Settings are the options that hold for a host, whichever file is concerned.
+type Settings struct {
 	Litestream  string        // path of the program
 	Interval    time.Duration // between uploads, and between a standby's polls
 	MaxLag      time.Duration // raises an alarm
@@ -65,13 +49,13 @@ type Options struct {
 	Listen      string
 	Token       string // for /metrics
 	Notify      notify.Settings
-	Force       bool // make the local file the newest state
-	Rejoin      bool // set a superseded primary's file aside and follow
+	Force       bool   // make the local file the newest state
+	Rejoin      bool   // make a superseded primary a standby
+	Started     func() // called once other programs may use the file; optional
 
 	Environ        []string
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
-	Log            *slog.Logger
 
 	automatic bool  // set by Run
 	follows   bool  // set by Run and Follow
@@ -80,27 +64,27 @@ type Options struct {
 
 // node is a host: the one process that manages a database file or a directory, in any role.
 type node struct {
-	*database            // the file, or the directory's catalog
-	directory *directory // nil for a single file
-	disk      disk
-	clock     failover.Clock
-	askPeer   func(ctx context.Context, address string, request []byte) ([]byte, error)
+	Settings
+	*fileOwner
+	disk    disk
+	clock   failover.Clock
+	askPeer func(ctx context.Context, address string, request []byte) ([]byte, error)
 
 	health     atomic.Pointer[func() Health] // of the current role
 	promotions chan promotionRequest
 	observer   *failover.Observer
+	upstream   upstream
 	notices    *notifications
 	claims     int  // made by this process
 	contacted  bool // the bucket has answered once
 
-	asked      atomic.Int64  // on clock, when the primary last asked for a promise; 0 if it never has
-	joined     atomic.Bool   // the bucket holds this host's database, so the host may report itself
-	reported   atomic.Bool   // the bucket has its report as a standby
-	fit        atomic.Bool   // as a standby, it could take over when it last checked
-	stretched  time.Duration // the lease for a slow bucket; 0 otherwise
-	probe      diskProbe
-	offloading sync.Mutex
-	tidyNow    signal
+	asked     atomic.Int64  // on clock, when the primary last asked for a promise; 0 if it never has
+	joined    atomic.Bool   // the bucket holds this host's database, so the host may report itself
+	reported  atomic.Bool   // the bucket has its report as a standby
+	fit       atomic.Bool   // as a standby, it could take over when it last checked
+	stretched time.Duration // the lease for a slow bucket; 0 otherwise
+	probe     diskProbe
+	tidyNow   signal
 
 	stoppedCleanly bool // its last run as the primary ended with every commit in the bucket
 }
@@ -194,8 +178,8 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	if err := n.dir.inherit(n.inherited); err != nil {
 		return err
 	}
-	defer n.watchOrphans()()
-	defer n.sealFiles()
+	n.sealAtStart(ctx)
+	defer n.stampAtExit()
 	n.observer = failover.NewObserver(n.replica, n.clock, n.identity(), n.FenceAfter)
 	n.reportHealth(starting)
 	n.notices = newNotifications(n)
@@ -208,8 +192,12 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	defer background(ctx, n.notices.run)()
 	if n.follows {
 		defer background(ctx, n.sendReports)()
+		defer background(ctx, n.watchPrimary)()
+	}
+	if n.automatic {
 		defer background(ctx, n.tidy)()
 	}
+	n.reportStarted()
 	err = role(n)
 	n.notices.tellCrashLoop(ctx)
 	return err
@@ -232,62 +220,45 @@ func (n *node) checkGuard() error {
 // lock takes the state directory. A deployment may start this process before the last one has ended.
 func (n *node) lock(ctx context.Context) (err error) {
 	for logged := false; ; logged = true {
-		stopping := func() bool { return exists(filepath.Join(n.Path+stateSuffix, stoppingFile)) }
-		wasStopping := stopping()
+		wasStopping := isStopping(n.Path)
 		if n.dir, err = lockStateDir(n.Path); n.automatic && errors.Is(err, errStateDamaged) { // the file is then judged as a stranger's
 			n.Log.Warn("removing a damaged state file", "error", err)
-			_ = os.Remove(filepath.Join(n.Path+stateSuffix, stateFile))
+			_ = removeState(n.Path)
 			n.dir, err = lockStateDir(n.Path)
 		}
-		if !errors.Is(err, errManaged) || ctx.Err() != nil || !n.automatic && !wasStopping && !stopping() {
+		if !errors.Is(err, errManaged) || ctx.Err() != nil || !n.automatic && !wasStopping && !isStopping(n.Path) {
 			return err
 		}
 		if !logged {
 			n.Log.Info("waiting for another holdfast process to end", "path", n.shown)
+			n.reportStarted() // that process looks after the file
 		}
 	}
 }
 
-func newNode(ctx context.Context, o Options) (n *node, err error) {
-	n = &node{database: &database{Options: o}, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
-	n.disk, n.strayWrite = localDisk{n}, func(path string) { n.notices.foundStrayWrite(path) }
-	if n.Path, err = resolvePath(o.Path); err != nil {
+func newNode(ctx context.Context, o Options) (*node, error) {
+	path, err := resolvePath(o.Path)
+	if err != nil {
 		return nil, err
 	}
-	if n.Bucket, err = o.Bucket.Resolved(ctx); err != nil { // Litestream has other defaults
+	access, err := o.Bucket.Resolved(ctx) // Litestream has other defaults
+	if err != nil {
 		return nil, invalid("%w", err)
 	}
-	if n.replica, err = replica.Open(ctx, n.Bucket); err != nil {
+	r, err := replica.Open(ctx, access)
+	if err != nil {
 		return nil, invalid("%w", err)
 	}
-	n.shown, n.home, n.room, n.replica.Layout = n.Path, filepath.Dir(n.Path), n.makeRoom, replica.SingleFile
-	if root := rootOf(n.Path); root != "" {
-		n.shown, n.home, n.directory = root, root, &directory{root, n.database}
-		n.disk, n.replica.Layout = directoryDisk{localDisk{n}, n.directory}, replica.Directory
+	n := &node{Settings: o.Settings, clock: guard.Clock, askPeer: postToPeer, tidyNow: newSignal(), promotions: make(chan promotionRequest)}
+	n.fileOwner, n.disk = newFileOwner(path, access, r, o.Log), localDisk{n}
+	n.mayOffload, n.reportStray = n.joined.Load, func(path string) { n.notices.foundStrayWrite(path) }
+	return n, checkLitestream(ctx, n.Litestream)
+}
+
+func (n *node) reportStarted() {
+	if n.Started != nil {
+		n.Started()
 	}
-	return n, n.checkLitestream(ctx)
 }
 
 func (n *node) reportHealth(f func() Health) { n.health.Store(&f) }
-
-// every calls f once per period until ctx ends, starting after the first period.
-func every(ctx context.Context, period time.Duration, f func()) {
-	for tick := time.Tick(period); ctx.Err() == nil; {
-		select {
-		case <-ctx.Done():
-		case <-tick:
-			f()
-		}
-	}
-}
-
-// background runs f until the returned function cancels it and waits for it.
-func background(ctx context.Context, f func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		f(ctx)
-	}()
-	return func() { cancel(); <-done }
-}

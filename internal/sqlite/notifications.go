@@ -323,7 +323,7 @@ func SendTestNotification(ctx context.Context, path string) (results []notify.Re
 	if err != nil {
 		return nil, err
 	}
-	if catalog := filepath.Join(filepath.Dir(resolved), hiddenDir, catalogName); exists(catalog + stateSuffix) { // a file of a replicated directory
+	if catalog := catalogOf(filepath.Dir(resolved)); exists(catalog + stateSuffix) { // a file of a replicated directory
 		resolved = catalog
 	}
 	switch err = callControl(ctx, resolved, notifyTestRoute, struct{}{}, &results); {

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"os/exec"
-	"regexp"
 	"slices"
 	"time"
 
@@ -29,9 +27,9 @@ func (s *standby) preparePromotion(ctx context.Context, request promotionRequest
 		defer context.AfterFunc(request.caller, cancel)()
 	}
 	if request.automatic {
-		err = s.verifyOnce()
+		err = s.verifyOnce(ctx)
 	} else {
-		err = s.copy.checkFile(request.Planned)
+		err = s.copy.checkFile(ctx, request.Planned)
 	}
 	if err != nil {
 		return h, err
@@ -59,7 +57,7 @@ func (s *standby) tryPreparing(ctx context.Context, request promotionRequest) (r
 	if err != nil {
 		return h, err
 	}
-	if err := s.copy.checkFile(false); err != nil {
+	if err := s.copy.checkFile(ctx, false); err != nil {
 		return h, err
 	}
 	end, err := s.catchUp(ctx, h)
@@ -97,23 +95,16 @@ func (s *standby) checkHandover(ctx context.Context, h replica.History, end repl
 	if end.Epoch != old.Number {
 		return errNoSnapshot
 	}
-	return s.copy.canLead(ctx)
+	return s.canLead(ctx)
 }
 
-var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)
-
-// checkCommand finds a syntax error or a missing program in --exec without running it.
-func (o *Options) checkCommand(ctx context.Context) error {
-	shell := func(args ...string) error {
-		cmd := exec.CommandContext(ctx, "/bin/sh", args...)
-		cmd.Env = o.Environ
-		return cmd.Run()
+// canLead fails if this host lacks the space or a program to be the primary.
+func (s *standby) canLead(ctx context.Context) error {
+	if err := s.copy.canLead(ctx); err != nil {
+		return err
 	}
-	if shell("-n", "-c", o.Exec) != nil {
-		return refuse("--exec is not a valid shell command: fix it and restart the standby")
+	if time.Since(s.programsChecked) > 2*time.Second { // a standby asks often
+		s.programsErr, s.programsChecked = s.disk.checkPrograms(ctx), time.Now()
 	}
-	if m := programName.FindStringSubmatch(o.Exec); m != nil && shell("-c", `command -v "$0" && case $0 in */*) test -x "$0"; esac`, m[1]) != nil {
-		return refuse("--exec names %s, which this host cannot run: install it, or fix the command and restart the standby", m[1])
-	}
-	return nil
+	return s.programsErr
 }

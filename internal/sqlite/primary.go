@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -59,7 +60,8 @@ type primary struct {
 	repaired      time.Time
 	repairPause   time.Duration
 
-	writeLocks dbfile.WriteLocks // from the last upload until the files are closed or fenced
+	yielding bool // close must seal the files
+	watched  bool // they were in place at the end of the run
 
 	pinMu     sync.Mutex
 	pinnedAt  uint64             // Litestream's last local TXID when the WAL was pinned; 0 without a pin
@@ -71,26 +73,79 @@ type tenure struct {
 	epoch     *replica.Epoch
 	txid      uint64            // 0 for a new epoch
 	previous  replica.Heartbeat // of an epoch that resumes
-	bases     map[string]*base  // of a new epoch; see standbyCopy.makeWritable
+	bases     map[string]*base  // of a new epoch; see standbyCopy.bases
 	exits     replica.Exits     // of the last primary's application
 	probation bool
+	announced bool // its first heartbeat is stored
 	// ready is called once the application serves, or with the reason why it does not although it runs. It may be nil.
 	ready func(silence error)
 }
 
-// openPrimary opens the file and saves the role, which must precede the first write: a standby's file must not change.
-func (n *node) openPrimary(ctx context.Context) (_ *primary, err error) {
+func (n *node) newPrimary() *primary {
 	p := &primary{node: n, database: n.database, lease: newLease(n.clock)}
-	p.replaceEpoch, n.stoppedCleanly = p.changeEpoch, false
+	p.replaceEpoch = p.changeEpoch
 	p.keeper = &failover.Keeper{Replica: n.replica, Clock: n.clock, Lease: max(n.FenceAfter, n.stretched), Member: n.identity().Member(), Extend: p.lease.extend, Shorten: p.lease.shorten}
-	if p.writer, err = n.disk.openWriter(ctx, p); err != nil {
-		return nil, err
+	return p
+}
+
+// open saves the role, unseals the file and opens it, unless that is done. If the file was sealed, close seals it again after a failed start.
+func (p *primary) open(ctx context.Context, sealed bool) error {
+	if p.writer != nil {
+		return nil
 	}
-	if err := n.dir.save(state{Role: rolePrimary, Closing: n.dir.Closing}); err != nil {
+	p.stoppedCleanly, p.yielding = false, sealed
+	if err := p.savePrimary(p.dir.Closing, p.dir.SealAtStart); err != nil {
+		return err
+	}
+	if err := p.disk.carryOut(ctx, plan.Request{Event: plan.Lead}); err != nil {
+		return err
+	}
+	w, err := p.disk.openWriter(ctx, p)
+	if err == nil {
+		p.writer = w
+	}
+	return err
+}
+
+func (n *node) savePrimary(closing uint64, sealAtStart bool) error {
+	return n.dir.save(state{Role: rolePrimary, Closing: closing, SealAtStart: sealAtStart})
+}
+
+// close closes the files, and seals them if the run has ended without a shutDown.
+func (p *primary) close() {
+	if p.writer != nil {
 		p.writer.close()
-		return nil, err
 	}
-	return p, nil
+	if p.yielding {
+		p.yield(p.watched)
+	}
+}
+
+// announce sends the first heartbeat of an epoch that resumes, before its file is open. It fails if another host has a claim.
+func (p *primary) announce(ctx context.Context, t tenure) error {
+	last, timing := t.previous, p.leaseTiming()
+	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
+		return replica.Heartbeat{
+			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.automatic, Unanswered: p.HealthURL != "",
+			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,
+			Linked: last.Linked, Exits: last.Exits,
+			Period: timing.heartbeat.Seconds(), Poll: timing.poll.Seconds(), StopTimeout: p.StopTimeout.Seconds(),
+		}
+	})
+	if err != nil || next == nil {
+		return err
+	}
+	if last.State == replica.Stopped { // it still holds, so nobody needs to wait
+		_ = p.writeLastHeartbeat(t.epoch, last, p.dir.SealAtStart)
+	}
+	return &fencedError{next: next, refusal: p.supersededBy(next)}
+}
+
+// leaseTiming is the timing for the lease in force.
+func (p *primary) leaseTiming() timing {
+	settings := p.Settings
+	settings.FenceAfter = p.keeper.Lease
+	return settings.timing()
 }
 
 func (p *primary) isMember() bool { return p.database != p.node.database }
@@ -106,6 +161,7 @@ func (p *primary) run(ctx context.Context, t tenure) error {
 		p.lease.end()
 		p.dir.releaseReserve()
 		p.litestream.kill()
+		p.watched = p.yielding && p.writer.inPlace() == nil
 		if p.monitor != nil {
 			p.monitor.stop()
 		}
@@ -189,15 +245,12 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 	}
 	m.buildOn(t.bases[""])
 	m.linked = len(t.bases) > 0 || t.previous.Linked
-	next, err := p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
-		beat := m.report()
-		beat.Entering = true
-		return beat
-	})
+	next, err := p.enter(ctx, t, m)
 	if err != nil {
 		return err
 	}
 	if next != nil {
+		p.yielding = true
 		err = &fencedError{next: next, refusal: p.supersededBy(next)}
 	} else {
 		err = p.launch(m)
@@ -205,21 +258,37 @@ func (p *primary) begin(ctx context.Context, t tenure) error {
 	if err == nil {
 		err = m.files.awaitStart()
 	}
+	if err == nil && p.Exec != "" && !p.dir.SealAtStart {
+		err = p.savePrimary(p.dir.Closing, true)
+	}
 	if err == nil {
 		err = p.startApplication()
 	}
 	if err == nil {
+		p.yielding = true
 		p.service.update(func() { p.service.running, p.service.started = true, time.Now() })
 	}
 	if err != nil { // no application has run, so nobody needs to wait for one
 		m.stop()
 		if t.txid == 0 && p.litestream == nil {
-			_ = p.writeLastHeartbeat(t.epoch, replica.Heartbeat{State: replica.Starting, Exits: t.exits})
+			_ = p.writeLastHeartbeat(t.epoch, replica.Heartbeat{State: replica.Starting, Exits: t.exits}, p.dir.SealAtStart)
 		} else if t.previous.State == replica.Stopped {
-			_ = p.writeLastHeartbeat(t.epoch, t.previous)
+			_ = p.writeLastHeartbeat(t.epoch, t.previous, p.dir.SealAtStart)
 		}
 	}
 	return err
+}
+
+// enter sends the first heartbeat, and returns another host's claim if there is one.
+func (p *primary) enter(ctx context.Context, t tenure, m *monitor) (*replica.Epoch, error) {
+	if t.announced {
+		return nil, nil
+	}
+	return p.keeper.Enter(ctx, t.epoch, func() replica.Heartbeat {
+		beat := m.report()
+		beat.Entering = true
+		return beat
+	})
 }
 
 // prepareEpoch readies the file and the state directory for a new epoch.
@@ -298,5 +367,6 @@ func (p *primary) applicationEnded(ctx context.Context, t tenure) error {
 	if err := p.shutDown(ending{handBack: t.probation, crashed: true}); err != nil || !t.probation {
 		return errors.Join(failure, err)
 	}
-	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), p.disk.setAside(datedLabel()))
+	err := p.becomeStandby(ctx)
+	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), err)
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
@@ -29,6 +30,7 @@ type Promotion struct {
 	Parent     replica.Position `json:"parent"`
 	OldHost    string           `json:"old_host"`
 	Lossless   bool             `json:"lossless"`           // the old primary stopped and uploaded every commit
+	Sealed     bool             `json:"sealed"`             // and its file has refused every later one
 	Through    time.Time        `json:"replicated_through"` // later commits of the old primary are missing
 	MaxLoss    float64          `json:"max_loss_seconds"`   // from Through to the start of the new epoch
 	Seconds    float64          `json:"seconds"`
@@ -154,21 +156,19 @@ func (s *standby) runPromoted(ctx context.Context, e *replica.Epoch, result Prom
 	if s.promoted != nil {
 		s.promoted()
 	}
+	s.upstream.record(primaryView{read: time.Now()})
 	s.reportHealth(starting)
-	at := s.dir.Position
-	if err := s.dir.save(state{Role: rolePrimary}); err != nil {
+	bases := s.copy.bases(s.dir.Position)
+	if err := s.savePrimary(0, s.Exec != ""); err != nil {
 		return err
 	}
-	bases, err := s.copy.makeWritable(at)
-	if s.copy.close(); err != nil {
-		return err
-	}
+	s.copy.close()
 	s.vetBases(ctx, bases, result.last)
-	p, err := s.openPrimary(ctx)
-	if err != nil {
+	p := s.newPrimary()
+	defer p.close()
+	if err := p.open(ctx, true); err != nil {
 		return err
 	}
-	defer p.writer.close()
 	if err := p.writer.prepareWrites(); err != nil {
 		return err
 	}
@@ -221,7 +221,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	if err != nil {
 		return result, err
 	}
-	if err := s.copy.checkFile(!request.Planned && !request.automatic); err != nil { // overlaps with the wait for an answer
+	if err := s.copy.checkFile(ctx, !request.Planned && !request.automatic); err != nil { // overlaps with the wait for an answer
 		return result, err
 	}
 	if h.Current == nil || h.Newest.Number != e.Number {
@@ -235,7 +235,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	if err != nil {
 		return result, err
 	}
-	if err := s.copy.checkFile(false); err != nil {
+	if err := s.copy.checkFile(ctx, false); err != nil {
 		return result, err
 	}
 	if request.automatic && verdict != failover.Safe {
@@ -257,6 +257,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 	}
 	if end.Epoch == old.Number && end.TXID >= beat.TXID {
 		result.Lossless = beat.Complete
+		result.Sealed = beat.Complete && beat.Sealed && old.Number == h.Current.Number // a host that starts an epoch unseals its file
 		// A file's own time can be later than commits that it lacks.
 		result.Through = cmp.Or(beat.Through, result.Through).UTC()
 	}
@@ -264,7 +265,7 @@ func (s *standby) drain(ctx context.Context, e *replica.Epoch, request promotion
 		return result, nil
 	}
 	if result.MaxLoss = max(0, time.Since(result.Through).Seconds()); request.Planned {
-		err = refuse("%s did not confirm that every commit is replicated: see its log, and stop any program outside --exec that has the database open for writing", old.Host)
+		err = refuse("%s did not confirm that every commit is replicated: see its log, and end any write transaction or application outside --exec there", old.Host)
 	}
 	return result, err
 }
@@ -287,4 +288,21 @@ func (n *node) awaitHandover(ctx context.Context, claim, old *replica.Epoch, cla
 		return beat, failover.Safe, err
 	}
 	return n.observer.AwaitHandover(ctx, claim, old, failover.Terms{Claimed: claimed, Patience: patience, Limit: handoverLimit})
+}
+
+// StandbySource returns the bucket that the standby at path follows.
+func StandbySource(path string) (bucket.Options, error) {
+	path, err := resolvePath(path)
+	if err != nil {
+		return bucket.Options{}, err
+	}
+	s, err := readState(path)
+	if err == nil && s.Role != roleStandby {
+		err = notStandby(path)
+	}
+	return bucket.Options(s.Source), err
+}
+
+func notStandby(path string) error {
+	return refuse("%s is not a standby: `holdfast sqlite follow` creates one, and `holdfast sqlite replicate` starts a primary", cmp.Or(rootOf(path), path))
 }

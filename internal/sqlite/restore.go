@@ -3,12 +3,8 @@ package sqlite
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -27,13 +23,6 @@ type Restored struct {
 	Files []RestoredFile `json:"files,omitempty"` // of a directory
 }
 
-// RestoredFile is one database of a directory.
-type RestoredFile struct {
-	Name  string    `json:"name"`
-	Time  time.Time `json:"time"` // of its last upload
-	Bytes int64     `json:"bytes"`
-}
-
 // Restore writes the database as of a time, or its latest state for the zero
 // time, to a new file. It only reads the bucket.
 func Restore(ctx context.Context, o Options, at time.Time) (r Restored, err error) {
@@ -50,14 +39,8 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
-	taken := n.Path
-	if d := n.directory; d != nil {
-		if taken = ""; len(d.databases()) > 0 {
-			taken = filepath.Join(d.root, d.databases()[0])
-		}
-	}
-	if exists(taken) {
-		return Restored{}, neverOverwrites(taken)
+	if err := n.requireVacant(); err != nil {
+		return Restored{}, err
 	}
 	defer n.directory.create()()
 	if n.dir, err = lockStateDir(n.Path); err != nil {
@@ -69,66 +52,16 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 		return Restored{}, err
 	}
 	r := Restored{Path: n.shown, Position: p.Position, Time: p.Time(), Bytes: databaseSize(p)}
-	err = n.withRestored(ctx, p, func(file string) error {
-		if n.directory != nil {
-			if err := n.directory.restoreMembers(ctx, file, at, &r); err != nil {
-				return err
-			}
-		} else if err := dbfile.MarkCopied(file); err != nil {
-			return err
-		}
-		// The state described an earlier file at this path.
-		if err := os.RemoveAll(n.dir.path(stateFile)); err != nil {
-			return err
-		}
-		return n.install(file)
-	})
+	r.Files, err = n.restoreNew(ctx, p, at)
+	if n.directory != nil {
+		r.Bytes = 0
+	}
+	for _, file := range r.Files {
+		r.Bytes += file.Bytes
+	}
 	r.Seconds = time.Since(began).Seconds()
 	return r, err
 }
-
-func neverOverwrites(path string) error {
-	return refuse("%s exists, and a restore never overwrites: move it away, or choose another path", path)
-}
-
-// restoreMembers restores every database that a catalog names, and only then moves them into place.
-func (d *directory) restoreMembers(ctx context.Context, catalog string, at time.Time, r *Restored) error {
-	entries, err := dbfile.ReadCatalog(ctx, catalog)
-	if err != nil {
-		return err
-	}
-	for _, e := range entries {
-		if path := d.memberFile(e.Name).Path; exists(path) {
-			return neverOverwrites(path)
-		}
-	}
-	states := filepath.Join(d.root, hiddenDir, membersDir)
-	defer func() { _ = os.RemoveAll(states) }()
-	r.Bytes = 0
-	for i, e := range entries {
-		err := d.withMember(e, func(m *database) error {
-			p, err := m.restoreEntry(ctx, e, at, func(file string) error {
-				if err := dbfile.MarkCopied(file); err != nil {
-					return err
-				}
-				return os.Rename(file, fmt.Sprint(catalog, i))
-			})
-			r.Files, r.Bytes = append(r.Files, RestoredFile{e.Name, p.Time(), databaseSize(p)}), r.Bytes+databaseSize(p)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	for i, e := range entries {
-		if err := d.memberFile(e.Name).installMember(fmt.Sprint(catalog, i)); err != nil {
-			return err
-		}
-	}
-	return removeDatabase(d.catalog.Path) // an earlier catalog
-}
-
-func databaseSize(p replica.Point) int64 { return int64(p.Header.Commit) * int64(p.Header.PageSize) }
 
 func (n *node) restorePoint(ctx context.Context, at time.Time) (replica.Point, error) {
 	for deadline, first := time.Now().Add(snapshotWait), true; ; first = false {

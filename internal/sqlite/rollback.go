@@ -58,7 +58,7 @@ func (n *node) lead(ctx context.Context, start func(context.Context) error) erro
 		case pending:
 			return nil
 		case handedBack:
-			if err := n.retire(ctx); err != nil {
+			if err := n.becomeStandby(ctx); err != nil {
 				return err
 			}
 		}

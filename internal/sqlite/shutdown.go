@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -41,7 +43,7 @@ func (p *primary) fence(next *replica.Epoch) error {
 	return &fencedError{next: next, refusal: p.supersededBy(next)}
 }
 
-// shutDown stops the application, uploads its last commits and says so in the heartbeat.
+// shutDown stops the application, uploads its last commits, seals the files if the plan says so, and reports that in the heartbeat.
 func (p *primary) shutDown(why ending) error {
 	p.monitor.update(func() { p.monitor.state = replica.Stopping })
 	p.service.ended(nil)
@@ -55,11 +57,12 @@ func (p *primary) shutDown(why ending) error {
 	p.app.stop(p.lease, grace)
 	p.lease.end()
 	p.dir.releaseReserve()
-	err := p.writer.flush(patience)
+	request, err := p.uploadLastCommits(why, patience)
 	m := p.monitor
 	if err == nil && why == (ending{}) {
 		m.awaitCopies()
 	}
+	request.Watched = p.writer.inPlace() == nil
 	m.stop()
 	if err != nil {
 		p.litestream.kill()
@@ -67,26 +70,27 @@ func (p *primary) shutDown(why ending) error {
 	beat := m.report()
 	p.litestream.stop(context.Background(), requestTimeout)
 	p.writer.close()
-	checkpointed, otherWriter := p.writer.afterClose()
-	beat.Checkpoint = max(beat.Checkpoint, checkpointed)
-	if otherWriter && p.automatic && (why.fenced || p.hasStandby()) {
-		otherWriter = !p.fenceOthers(replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
-	}
-	p.writeLocks.Release()
-	if otherWriter {
-		p.Log.Warn("another program has the database open for writing; its later commits are not replicated unless this host resumes as the primary", "path", p.shown)
+	request.OtherWriter = !request.LocksWriters() && p.keepsOtherWriter(request)
+	sealed := p.sealAtStop(request, replica.Position{Epoch: m.epoch.Number, TXID: beat.TXID})
+	beat.Checkpoint = max(beat.Checkpoint, p.writer.checkpointedRevision())
+	otherWriter := !sealed && (request.Seals() || request.OtherWriter)
+	if otherWriter && err == nil {
+		p.Log.Warn("another program may commit after the last upload, and that is replicated only if this host resumes as the primary", "path", p.shown)
 	}
 	if p.app != nil && p.app.survived { // no host may count this as a fence
 		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
 	}
-	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter && (beat.Supervised || !why.fenced)
+	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter
+	beat.Sealed, beat.LeftWritable = sealed && beat.Complete, !request.Seals()
 	beat.OtherWriter = beat.Supervised && (otherWriter && err == nil || errors.Is(err, errUnmarked))
 	beat.Resigned, beat.Crashed = why.resigned, why.crashed
 	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
 	if why.handBack && otherWriter {
-		err = cmp.Or(err, errors.New("another program has it open"))
+		err = cmp.Or(err, errors.New("another program has a write transaction open"))
 	}
-	if err = cmp.Or(err, p.writeLastHeartbeat(m.epoch, beat)); errors.Is(err, dbfile.ErrReplaced) {
+	reportErr := p.writeLastHeartbeat(m.epoch, beat, p.dir.SealAtStart && request.Standbys != plan.NoStandby)
+	err = cmp.Or(err, reportErr)
+	if errors.Is(err, dbfile.ErrReplaced) {
 		return fmt.Errorf("the last commits could not be uploaded: %w", err)
 	} else if err != nil {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.shown, err)
@@ -95,36 +99,61 @@ func (p *primary) shutDown(why ending) error {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_ = p.replica.Publish(ctx, m.epoch) // after a very short run
-	if beat.Linked && why == (ending{}) && !p.hasStandby() {
+	if beat.Linked && why == (ending{}) && request.Standbys != plan.MayTakeOver {
 		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.epoch.Number)
 	}
 	p.Log.Info("stopped", "epoch", m.epoch.Number, "txid", beat.TXID, "complete", beat.Complete)
 	return nil
 }
 
-// fenceOthers keeps a program outside the application, such as a console, from writing to a file
-// that is about to be superseded. It reports whether the upload at verified has its last commit.
-func (p *primary) fenceOthers(verified replica.Position) bool {
-	err := p.writeLocks.Fence()
-	if err == nil {
-		err = p.disk.fence() // also the files that were not locked
+// uploadLastCommits also finds out what the plan needs to know about the other hosts.
+// Before a seal it takes the write locks, and uploads what a console, a cron job or a checkpoint has committed meanwhile.
+func (p *primary) uploadLastCommits(why ending, patience time.Duration) (plan.Request, error) {
+	request := plan.Request{Event: plan.Stop, Supervised: p.Exec != "", Yielding: why.fenced || why.handBack || why.resigned}
+	var reports sync.WaitGroup
+	if !request.Yielding {
+		reports.Go(func() { request.Standbys = p.standbys() })
 	}
-	if err != nil {
-		p.Log.Warn("cannot keep another program from writing", "error", err)
+	err := p.writer.flush(patience)
+	reports.Wait()
+	if err != nil || !request.LocksWriters() {
+		return request, err
+	}
+	return request, p.writer.flushLocked(patience)
+}
+
+// keepsOtherWriter reports whether another program has a file open for writing. Before a seal, a cron job gets a moment to end.
+func (p *primary) keepsOtherWriter(r plan.Request) bool {
+	const moment = 500 * time.Millisecond
+	for began := time.Now(); p.writer.hasOtherWriter(); time.Sleep(10 * time.Millisecond) {
+		if !r.Seals() || time.Since(began) > moment {
+			return true
+		}
+	}
+	return false
+}
+
+// sealAtStop reports whether the files are sealed, and the upload at verified has their last commit.
+func (p *primary) sealAtStop(r plan.Request, verified replica.Position) bool {
+	p.yielding = false
+	if !r.Seals() {
 		return false
 	}
-	p.Log.Warn("another program has the database open; its queries fail until it reconnects on the primary", "path", p.shown)
-	end, whole := p.disk.stagedEnd(context.Background(), byWAL)
-	return whole && end == verified
+	if err := p.disk.carryOut(context.Background(), r); err != nil {
+		p.Log.Warn("cannot keep other programs from writing", "error", err)
+		return false
+	}
+	end, known := p.disk.sealedEnd(context.Background())
+	return known && end == verified
 }
 
 // writeLastHeartbeat says that no application runs in e. A request that fails may still
 // arrive at any later time, so e is not resumed unless every one was answered.
-func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat) (err error) {
-	saved := p.dir.save(state{Role: rolePrimary, Closing: e.Number}) == nil // a full disk must not block a handover
+func (p *primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat, sealAtStart bool) (err error) {
+	saved := p.savePrimary(e.Number, sealAtStart) == nil // a full disk must not block a handover
 	for try := range 3 {
 		if err = p.keeper.Leave(context.Background(), beat); err == nil && try == 0 && saved {
-			_ = p.dir.save(state{Role: rolePrimary})
+			_ = p.savePrimary(0, sealAtStart)
 		}
 		if err == nil || !saved {
 			break
@@ -148,33 +177,30 @@ func (p *primary) flush(patience time.Duration) error {
 	if errors.Is(marked, dbfile.ErrReplaced) {
 		return errors.Join(marked, p.monitor.files.salvage(ctx, patience))
 	}
-	if err := cmp.Or(p.awaitUploads(ctx, patience), marked); err != nil || !p.automatic {
-		return err
-	}
-	// A console, a cron job or Litestream's checkpoint may have committed meanwhile. A standby would take over without that.
-	if p.hosts.alone() && (p.monitor.hasLastCommits() || !p.hasStandby()) { // one may have started since the last listing
-		return nil
-	}
-	if p.lockWrites(); p.monitor.hasLastCommits() {
-		return nil
-	}
-	return p.awaitUploads(ctx, patience)
+	return cmp.Or(p.awaitUploads(ctx, patience), marked)
 }
 
-// lockWrites keeps other programs from committing until shutDown has fenced them, or has found none.
-func (p *primary) lockWrites() {
-	var paths []string
+// flushLocked keeps other programs from committing until the seal, and uploads what they have committed since flush.
+// Taking the locks before flush would make a checkpoint that is due wait for its busy timeout.
+func (p *primary) flushLocked(patience time.Duration) error {
+	var all []*primary
 	if p.directory == nil { // only holdfast writes to a catalog
-		paths = append(paths, p.Path)
+		all = append(all, p)
 	}
 	for _, f := range p.monitor.files.list() {
-		paths = append(paths, f.Path)
+		all = append(all, f.primary)
 	}
-	for _, path := range paths {
-		if err := p.writeLocks.Add(path); err != nil {
-			p.Log.Warn("cannot keep other programs from writing", "error", err)
+	for _, file := range all {
+		if err := file.lockWrites(file.db); err != nil {
+			file.Log.Warn("cannot keep other programs from writing", "error", err)
 		}
 	}
+	if p.monitor.hasLastCommits() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
+	defer cancel()
+	return p.awaitUploads(ctx, patience)
 }
 
 // awaitUploads waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -30,36 +31,53 @@ type row struct {
 	deleted   bool      // with its database
 }
 
-// realDisk is the shipped directoryDisk on a disk that can be full.
+// realDisk is the shipped localDisk on a disk that can be full.
 type realDisk struct {
-	directoryDisk
+	localDisk
 	b *boot
 }
 
-func (d realDisk) writable() error { return simDisk{d.b}.writable() }
-
-func (d realDisk) openCopy(s *standby) standbyCopy {
-	c := d.directoryDisk.openCopy(s).(*directoryCopy)
-	c.programsChecked = time.Now().Add(24 * time.Hour) // there are none
-	return c
-}
+func (d realDisk) writable() error                     { return simDisk{d.b}.writable() }
+func (d realDisk) checkPrograms(context.Context) error { return nil } // there are none
 
 func (d realDisk) openWriter(ctx context.Context, p *primary) (writer, error) {
-	_, err := d.directoryDisk.openWriter(ctx, p)
+	_, err := d.localDisk.openWriter(ctx, p)
 	return realWriter{localWriter{p}, d.b}, err
 }
 
 // useDirectory gives n the host's files.
 func (b *boot) useDirectory(n *node) (err error) {
-	n.Path, n.shown, n.home, n.room = filepath.Join(b.root, hiddenDir, catalogName), b.root, b.root, n.makeRoom
-	n.directory, n.replica.Layout, n.Retention = &directory{b.root, n.database}, replica.Directory, time.Hour
-	n.strayWrite = func(path string) { b.do(func() { b.violate("%s takes %s for modified", b.name, path) }) }
-	n.disk = realDisk{directoryDisk{localDisk{n}, n.directory}, b}
+	n.fileOwner, n.Retention = newFileOwner(catalogOf(b.root), bucket.Options{}, n.replica, n.Log), time.Hour
+	n.mayOffload, n.afterStep = func() bool { return false }, b.afterStep
+	n.reportStray = func(path string) { b.change(func() { b.violate("%s takes %s for modified", b.name, path) }) }
+	n.disk = realDisk{localDisk{n}, b}
 	n.directory.create()
 	if n.dir, err = lockStateDir(n.Path); err == nil {
 		n.dir.owner.Host = b.name
 	}
 	return err
+}
+
+// writeRowOutside is writeOutside for a directory. It never waits for a lock, because that would stop the simulated clock.
+func (b *boot) writeRowOutside() {
+	var id int
+	var running bool
+	b.change(func() { id, running = len(b.rows), b.booted })
+	if !running {
+		return
+	}
+	db, _ := sql.Open("sqlite", "file:"+filepath.Join(b.root, "app.db")+"?mode=rw&_pragma=wal_autocheckpoint(0)&_pragma=synchronous(off)")
+	_, err := db.ExecContext(context.Background(), "INSERT INTO t VALUES (?)", id)
+	_ = db.Close()
+	b.do(func() {
+		if err == nil {
+			b.rows = append(b.rows, &row{file: "app.db", at: time.Now()})
+			b.outside++
+			b.lastCommit = walGrowth{}
+		} else if strings.Contains(err.Error(), "readonly database") {
+			b.refused++
+		}
+	})
 }
 
 // spawn requires every row that an earlier primary has counted as replicated.

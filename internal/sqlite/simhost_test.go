@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
@@ -25,6 +25,7 @@ import (
 
 const (
 	simInterval = time.Second
+	cronPause   = 600 * time.Millisecond   // at most
 	commitEvery = 400*time.Millisecond + 1 // never at the same instant as one of holdfast's timers
 )
 
@@ -58,7 +59,9 @@ type files struct {
 	staged   replica.Position // Litestream's last local file
 	stagedAt dbfile.WALPosition
 	pending  stagedUpload
-	aside    map[string]image
+	sealed   bool
+	end      replica.Position // that the sealed file equals, if that is known
+	kept     []image
 	root     string // of a directory, which replaces all the above
 }
 
@@ -76,9 +79,11 @@ type boot struct {
 	app       *lease // nil while no application runs
 	killed    time.Time
 
-	lastCommit      walGrowth
-	savedRoot       string // has what the power cut left, because the code of this boot goes on until it notices
-	console, fenced bool   // a program outside the application has the file open, and can no longer write
+	lastCommit   walGrowth
+	savedRoot    string // has what the power cut left, because the code of this boot goes on until it notices
+	console      bool   // a program outside the application has the file open
+	writesLocked bool   // by a primary that stops
+	booted       bool   // holdfast has started once, so cron has too
 }
 
 // powerOn runs `holdfast sqlite run` under a service manager that restarts it.
@@ -88,9 +93,12 @@ func (h *host) powerOn() {
 	var owner replica.Owner
 	h.do(func() {
 		h.boots, b.files = h.boots+1, h.boot.files
-		b.aside, b.root = maps.Clone(b.aside), cmp.Or(h.boot.savedRoot, b.root)
+		b.kept, b.root = slices.Clone(b.kept), cmp.Or(h.boot.savedRoot, b.root)
 		h.boot, owner = b, replica.Owner{Host: h.name, Node: h.name, Instance: fmt.Sprint(h.name, "/", h.boots)}
 	})
+	if h.cron {
+		h.running.Go(b.runCron)
+	}
 	h.running.Go(func() {
 		for pause := h.upTo(time.Second); wait.Sleep(b.powered, pause); pause = time.Second {
 			b.run(owner)
@@ -101,8 +109,9 @@ func (h *host) powerOn() {
 func (b *boot) run(owner replica.Owner) {
 	nowhere, _ := os.Open(os.DevNull)
 	defer nowhere.Close()
-	n := &node{database: &database{replica: replica.New(b)}, disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
-	n.Options = Options{Path: b.name, Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true, Log: b.logger()}
+	n := &node{disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
+	n.Settings = Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true}
+	n.fileOwner = newFileOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
 	if n.Stretch, n.askPeer = true, b.askPeer; b.promises {
 		n.PeerAddress, n.Token = b.name, "token"
 	}
@@ -118,7 +127,7 @@ func (b *boot) run(owner replica.Owner) {
 			panic(err)
 		}
 		defer n.dir.close()
-		defer n.sealFiles()
+		defer n.stampAtExit()
 	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
@@ -126,6 +135,9 @@ func (b *boot) run(owner replica.Owner) {
 	n.reportHealth(starting)
 	b.do(func() { b.node, b.terminate, b.listening = n, terminate, true })
 	defer b.do(func() { b.listening = false })
+	n.sealAtStart(ctx)
+	b.do(func() { b.booted = true })
+	defer background(ctx, n.watchPrimary)()
 	defer background(ctx, n.sendReports)()
 	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
 		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
@@ -189,8 +201,9 @@ func (b *boot) download(ctx context.Context, p replica.Position) (content image,
 
 type simDisk struct{ *boot }
 
-func (d simDisk) inUse() bool                     { return false }
-func (d simDisk) openCopy(s *standby) standbyCopy { return simCopy{d.boot, s} }
+func (d simDisk) checkPrograms(context.Context) error { return nil }
+func (d simDisk) moveAside() error                    { return nil }
+func (d simDisk) openCopy(func()) standbyCopy         { return simCopy{d.boot, d.node} }
 
 func (d simDisk) writable() (err error) {
 	d.do(func() {
@@ -201,20 +214,15 @@ func (d simDisk) writable() (err error) {
 	return err
 }
 
-func (d simDisk) fence() error {
-	d.change(func() { d.fenced = true })
-	return d.powered.Err()
-}
-
-func (d simDisk) admitMembers(context.Context, evidence) error { return nil }
-
 func (d simDisk) present() (exists bool) {
 	d.do(func() { exists = d.exists })
 	return exists
 }
 
 func (d simDisk) inspect(_ context.Context, e *evidence) error {
-	d.change(func() { d.exists, e.marker, e.empty, e.wal = true, d.db.marker, d.db.head == nil, d.wal })
+	d.change(func() {
+		d.exists, e.marker, e.empty, e.wal, e.sealed = true, d.db.marker, d.db.head == nil, d.wal, d.sealed
+	})
 	return d.powered.Err()
 }
 
@@ -228,63 +236,44 @@ func (d simDisk) requireEqual(ctx context.Context, p replica.Point) error {
 	return err
 }
 
-func (d simDisk) stagedEnd(context.Context, proof) (end replica.Position, ok bool) {
-	d.do(func() { end, ok = d.staged, d.staged.Epoch == d.db.marker.Epoch && d.stagedAt.Includes(d.wal) })
-	return end, ok
-}
-
-func (d simDisk) setAside(label string) error {
-	d.change(func() {
-		if d.exists {
-			d.aside[label] = d.db
-		}
-		d.clear()
-		d.console = false
-	})
-	return d.powered.Err()
-}
-
-func (d simDisk) remove(label string) error {
-	d.change(func() {
-		if delete(d.aside, label); label == "" {
-			d.clear()
-		}
-	})
-	return d.powered.Err()
-}
-
-func (f *files) clear() { f.exists, f.db, f.wal, f.unsynced = false, image{}, dbfile.WALPosition{}, 0 }
-
 func (d simDisk) openWriter(_ context.Context, p *primary) (writer, error) {
 	return simWriter{d.boot, p}, d.powered.Err()
 }
 
 type simCopy struct {
 	*boot
-	s *standby
+	s *node
 }
 
-func (c simCopy) usable() bool                  { return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby }
-func (c simCopy) checkFile(bool) error          { return c.powered.Err() }
-func (c simCopy) canLead(context.Context) error { return nil }
-func (c simCopy) lastVerified() time.Time       { return time.Time{} }
-func (c simCopy) checkReaders() error           { return nil }
-func (c simCopy) hold() error                   { return nil }
-func (c simCopy) release()                      {}
-func (c simCopy) close()                        {}
+func (c simCopy) usable() bool {
+	return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby && !c.s.dir.discarded()
+}
+func (c simCopy) checkFile(context.Context, bool) error { return c.powered.Err() }
+func (c simCopy) canLead(context.Context) error         { return nil }
+func (c simCopy) lastVerified() time.Time               { return time.Time{} }
+func (c simCopy) checkReaders() error                   { return nil }
+func (c simCopy) hold() error                           { return nil }
+func (c simCopy) release()                              {}
+func (c simCopy) close()                                {}
 
-// makeWritable has half of the promotions build on the bucket's files.
-func (c simCopy) makeWritable(at replica.Position) (map[string]*base, error) {
-	if c.upTo(1) == 0 {
-		return nil, nil
+func (c simCopy) enter(epoch uint64) error {
+	next := c.s.dir.state
+	next.Position.Epoch = epoch
+	return c.s.dir.save(next)
+}
+
+// bases has half of the promotions build on the bucket's files.
+func (c simCopy) bases(at replica.Position) map[string]*base {
+	if !c.alwaysBases && c.upTo(1) == 0 {
+		return nil
 	}
-	return map[string]*base{"": {Base: replica.Base{Position: at}}}, nil
+	return map[string]*base{"": {Base: replica.Base{Position: at}}}
 }
 
 func (c simCopy) advance(ctx context.Context, limit uint64) error {
 	for next := c.s.dir.Position; next.TXID < limit; {
 		next.TXID++
-		if err := c.restore(ctx, c.s.dir.Database, replica.Point{Position: next}); errors.Is(err, bucket.ErrNotFound) {
+		if err := c.update(ctx, c.s.dir.Database, next); errors.Is(err, bucket.ErrNotFound) {
 			break
 		} else if err != nil {
 			return err
@@ -294,15 +283,27 @@ func (c simCopy) advance(ctx context.Context, limit uint64) error {
 }
 
 func (c simCopy) restore(ctx context.Context, database string, p replica.Point) error {
-	content, err := c.download(ctx, p.Position)
+	var takes time.Duration
+	c.do(func() { c.restores, takes = c.restores+1, c.restoreTime })
+	if !wait.Sleep(ctx, takes) {
+		return ctx.Err()
+	}
+	return c.update(ctx, database, p.Position)
+}
+
+func (c simCopy) update(ctx context.Context, database string, at replica.Position) error {
+	content, err := c.download(ctx, at)
 	if err != nil {
 		return err
 	}
 	c.change(func() {
-		c.clear()
-		c.exists, c.db, c.staged = true, content, replica.Position{}
+		if c.exists && !c.sealed {
+			c.violate("%s overwrites a file that accepts writes", c.name)
+		}
+		c.exists, c.sealed, c.db, c.wal, c.unsynced = true, true, content, dbfile.WALPosition{}, 0
+		c.staged, c.end = replica.Position{}, replica.Position{}
 	})
-	return c.s.dir.save(state{Role: roleStandby, Database: database, Position: p.Position})
+	return c.s.dir.save(state{Role: roleStandby, Database: database, Position: at})
 }
 
 type simWriter struct {
@@ -316,9 +317,11 @@ func (w simWriter) startLitestream() error { w.p.litestream = newSimProcess(func
 
 func (simWriter) syncLitestream(context.Context, bool) (uint64, error) { return 0, errNoLitestream } // replicate uploads by itself
 
-func (w simWriter) afterClose() (_ int64, console bool) {
+func (simWriter) checkpointedRevision() int64 { return 0 }
+
+func (w simWriter) hasOtherWriter() (console bool) {
 	w.do(func() { console = w.console })
-	return 0, console
+	return console
 }
 
 func newSimProcess(kill func()) *process {
@@ -329,7 +332,8 @@ func newSimProcess(kill func()) *process {
 
 func (w simWriter) prepareWrites() error {
 	w.change(func() {
-		if w.exists, w.fenced = true, false; w.wal.Salt == 0 {
+		w.exists = true
+		if w.wal.Salt == 0 {
 			w.wal.Salt = 1 + w.random.Uint64N(1<<62)
 		}
 	})
@@ -338,11 +342,11 @@ func (w simWriter) prepareWrites() error {
 
 // close checkpoints, as the last connection does, if everything is uploaded.
 func (w simWriter) close() {
-	if _, console := w.afterClose(); console { // which may commit meanwhile
+	if w.hasOtherWriter() { // which may commit meanwhile
 		time.Sleep(100 * time.Millisecond)
 	}
 	w.change(func() {
-		if !w.console && w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
+		if !w.console && !w.writesLocked && w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
 			w.wal, w.unsynced = dbfile.WALPosition{}, 0
 		}
 	})
@@ -350,6 +354,9 @@ func (w simWriter) close() {
 
 func (w simWriter) mark(e *replica.Epoch) {
 	w.change(func() {
+		if w.sealed {
+			w.violate("%s marks a sealed file", w.name)
+		}
 		w.db.marker, w.unsynced = dbfile.Marker{Database: e.Database, Epoch: e.Number, Revision: w.db.marker.Revision + 1}, 0
 		w.wal.Frames++
 	})
@@ -358,7 +365,6 @@ func (w simWriter) mark(e *replica.Epoch) {
 func (w simWriter) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
 	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
 	if beforeResume(); continuous {
-		w.change(func() { w.fenced = false }) // as every write does
 		w.mark(e)
 	}
 	return continuous
@@ -450,11 +456,23 @@ func (b *boot) stage(uploaded uint64) stagedUpload {
 }
 
 func (w simWriter) flush(patience time.Duration) error {
+	w.mark(w.p.monitor.epoch)
+	return w.awaitUpload(patience)
+}
+
+func (w simWriter) flushLocked(patience time.Duration) error {
+	w.do(func() { w.writesLocked = true })
+	return w.awaitUpload(patience)
+}
+
+// awaitUpload waits for the commits so far.
+func (w simWriter) awaitUpload(patience time.Duration) error {
 	m := w.p.monitor
-	w.mark(m.epoch)
+	var wal dbfile.WALPosition
+	w.do(func() { wal = w.wal })
 	for began := time.Now(); time.Since(began) < patience; {
 		var done bool
-		if w.do(func() { done = w.stagedAt == w.wal && w.staged.TXID == m.position() }); done {
+		if w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.position() }); done {
 			return nil
 		}
 		if m.uploadNow.send(); !wait.Sleep(w.powered, 100*time.Millisecond) {
@@ -469,21 +487,6 @@ func (b *boot) commit() {
 	b.db.head = &commit{parent: b.db.head, number: len(b.commits)}
 	b.commits, b.unsynced = append(b.commits, b.db.head), b.unsynced+1
 	b.wal.Frames++
-}
-
-// openConsole starts a program that commits now and then, whatever holdfast does, until its file is set aside.
-func (h *host) openConsole(pause time.Duration) {
-	var b *boot
-	h.do(func() { b, h.boot.console = h.boot, true })
-	h.running.Go(func() {
-		for open := true; open && wait.Sleep(b.powered, h.upTo(pause)); {
-			h.do(func() {
-				if open = b.console; open && !b.fenced {
-					b.commit()
-				}
-			})
-		}
-	})
 }
 
 // spawn checks that the file has every replicated commit.

@@ -36,7 +36,7 @@ func (w realWriter) syncLitestream(ctx context.Context, _ bool) (uint64, error) 
 	last, err := w.stage(m.epoch.Number)
 	for txid := m.position() + 1; err == nil && txid <= last; txid++ {
 		var file []byte
-		if file, err = os.ReadFile(w.stagedFile(m.epoch.Number, txid)); err == nil {
+		if file, err = os.ReadFile(w.dir.stagedFile(m.epoch.Number, txid)); err == nil {
 			request, cancel := context.WithTimeout(ctx, requestTimeout)
 			err = w.replica.Put(request, w.replica.Increment(replica.Position{Epoch: m.epoch.Number, TXID: txid}).Key, bytes.NewReader(file))
 			cancel()
@@ -50,7 +50,7 @@ func (w realWriter) syncLitestream(ctx context.Context, _ bool) (uint64, error) 
 
 // stage writes a snapshot, or the WAL's frames since the last staged file. It returns the last TXID.
 func (w realWriter) stage(epoch uint64) (uint64, error) {
-	last := w.lastStaged(epoch)
+	last := w.dir.lastStaged(epoch)
 	from := dbfile.PositionOf(last)
 	to, err := w.db.WAL()
 	if err != nil || from == to {
@@ -84,7 +84,7 @@ func (w realWriter) stage(epoch uint64) (uint64, error) {
 		pages[binary.BigEndian.Uint32(frame)], size = frame[24:], binary.BigEndian.Uint32(frame[4:])
 	}
 	txid := last.MaxTXID + 1
-	return uint64(txid), writeLTX(w.stagedFile(epoch, uint64(txid)), pages, ltx.Header{
+	return uint64(txid), writeLTX(w.dir.stagedFile(epoch, uint64(txid)), pages, ltx.Header{
 		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: simPageSize, Commit: size, MinTXID: txid, MaxTXID: txid, Timestamp: time.Now().UnixMilli(),
 		WALOffset: 32 + from.Frames*frameSize, WALSize: int64(len(frames)), WALSalt1: uint32(to.Salt >> 32), WALSalt2: uint32(to.Salt),
 	})

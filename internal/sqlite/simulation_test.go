@@ -90,7 +90,7 @@ func (w *world) checkCommits() {
 	}
 	for _, h := range w.hosts {
 		keep(h.boot.db.head)
-		for _, file := range h.boot.aside {
+		for _, file := range h.boot.kept {
 			keep(file.head)
 		}
 	}
@@ -158,6 +158,7 @@ func route(n network, hosts ...*host) {
 
 func TestRandomFaults(t *testing.T)             { randomFaults(t, seeds(10, 500), setup{}) }
 func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, seeds(10, 500), withPromises) }
+func TestRandomFaultsWithCron(t *testing.T)     { randomFaults(t, seeds(10, 500), setup{cron: true}) }
 func TestRandomFaultsInADirectory(t *testing.T) { randomFaults(t, seeds(1, 40), withDirectory) }
 
 func (w *world) heal() {
@@ -346,55 +347,6 @@ func TestHostsReturnFromAShortPowerCut(t *testing.T) {
 		time.Sleep(25 * time.Second)
 		w.only(t, seed)
 	})
-}
-
-func TestPlannedChangesLoseNothing(t *testing.T) { plannedChanges(t, seeds(4, 100), setup{}) }
-func TestPlannedChangesLoseNothingInADirectory(t *testing.T) {
-	plannedChanges(t, seeds(1, 20), withDirectory)
-}
-
-func plannedChanges(t *testing.T, seeds uint64, s setup) {
-	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, primary *host) {
-		for range 4 {
-			if s.directory {
-				w.changeDatabases(primary)
-			}
-			standby := w.hosts[(slices.Index(w.hosts, primary)+1)%len(w.hosts)]
-			if w.upTo(1) == 0 {
-				primary.restart()
-			} else if reply := standby.promote(true); !reply.Promotion.Lossless {
-				t.Errorf("seed %d: %+v", seed, reply)
-			}
-			time.Sleep(10*time.Second + w.upTo(time.Second))
-			primary = w.only(t, seed)
-		}
-		if lost := w.lost(primary); lost > 0 || len(w.history()) != 5 {
-			t.Errorf("seed %d: %d commits lost in %d starts", seed, lost, len(w.history()))
-		}
-	})
-}
-
-// A console may commit between the last upload and its fence. The handover must then not count as complete.
-func TestDeploysWithAnOpenConsole(t *testing.T) {
-	complete := 0
-	each(t, seeds(12, 300), func(t *testing.T, seed uint64, w *world, primary *host) {
-		primary.openConsole([]time.Duration{20 * time.Second, 200 * time.Millisecond}[seed/2%2])
-		time.Sleep(w.upTo(2 * time.Second))
-		primary.restart()
-		time.Sleep(30 * time.Second)
-		successor := w.only(t, seed)
-		beat, err := replica.New(successor.boot).Heartbeat(t.Context(), &replica.Epoch{Number: w.history()[0].epoch})
-		check(t, err)
-		if beat.Complete {
-			complete++
-		}
-		if lost := w.lost(successor); lost > 0 && beat.Complete {
-			t.Errorf("seed %d: %d commits are missing after a complete handover", seed, lost)
-		}
-	})
-	if complete == 0 {
-		t.Error("no handover was complete")
-	}
 }
 
 // Epochs that build on earlier ones stay restorable, whenever their copies are interrupted and whatever is pruned.

@@ -127,6 +127,18 @@ func callControl[Request, Reply any](ctx context.Context, db, route string, requ
 	return refuse("the process that has locked %s does not answer: see its log, and check the disk", dir.Name())
 }
 
+// isManaged reports whether a holdfast process has the state directory of db.
+func isManaged(db string) (bool, error) {
+	dir, err := os.Open(db + stateSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	defer dir.Close()
+	return isLocked(dir), nil
+}
+
 func isLocked(dir *os.File) bool {
 	if err := unix.Flock(int(dir.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
 		return true

@@ -106,8 +106,8 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 	} {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
 			now := start.Add(after)
-			d := &database{Options: Options{MaxLag: 250*time.Millisecond + LagMargin}}
-			m := newMonitor(&primary{keeper: &failover.Keeper{}, lease: newLease(guard.Clock), node: &node{database: d}, database: d}, &replica.Epoch{}, 1, nil)
+			n := &node{Settings: Settings{MaxLag: 250*time.Millisecond + LagMargin}, fileOwner: &fileOwner{database: &database{}}}
+			m := newMonitor(&primary{keeper: &failover.Keeper{}, lease: newLease(guard.Clock), node: n, database: n.database}, &replica.Epoch{}, 1, nil)
 			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
 			c.fault(m)
 			if h := m.healthAt(now); h.has(c.alarm) != want || h.healthy() == want {
@@ -139,7 +139,7 @@ func TestToken(t *testing.T) {
 	dir, err := lockStateDir(filepath.Join(t.TempDir(), "db"))
 	check(t, err)
 	defer dir.close()
-	n := &node{database: &database{Options: Options{Token: "secret"}, replica: r, dir: dir}}
+	n := &node{Settings: Settings{Token: "secret"}, fileOwner: &fileOwner{database: &database{replica: r, dir: dir}}}
 	n.reportHealth(starting)
 	get := func(route, token string) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, route, nil)
@@ -173,7 +173,8 @@ func TestStopWaitsForTheWholeGroup(t *testing.T) {
 }
 
 func FuzzPromiseRequest(f *testing.F) {
-	n := &node{database: &database{Options: Options{Token: "secret", PeerAddress: "b:1"}, dir: &stateDir{owner: replica.Owner{Node: "b"}}}, clock: guard.Clock}
+	n := &node{Settings: Settings{Token: "secret", PeerAddress: "b:1"}, clock: guard.Clock}
+	n.fileOwner = &fileOwner{database: &database{dir: &stateDir{owner: replica.Owner{Node: "b"}}}}
 	n.observer = failover.NewObserver(nil, guard.Clock, n.identity(), failover.MinLease)
 	want := map[string]int{}
 	for _, c := range []struct {

@@ -32,24 +32,24 @@ type standby struct {
 
 	deferred time.Time // since when it has left a promotion to fitter standbys
 
+	programsChecked time.Time
+	programsErr     error
+
 	mu       sync.Mutex
 	position replica.Position
 	ready    bool
 	current  time.Time // when the file last had everything that the bucket had
 	failure  error
-	upstream []replica.Alarm
-	primary  string // the host whose alarms those are
-	stopped  bool   // it has said so
-	unfit    error  // why it could not be the primary
+	unfit    error // why it could not be the primary
 	assessed time.Time
 
-	uncounted bool   // the primary does not rely on its promises yet
-	claimed   uint64 // the epoch of a promotion that is under way
+	claimed uint64 // the epoch of a promotion that is under way
 }
 
 func newStandby(n *node) *standby {
 	s := &standby{node: n, position: n.dir.Position, current: time.Now()}
-	s.copy = n.disk.openCopy(s)
+	s.copy = n.disk.openCopy(s.markUnready)
+	n.upstream.record(primaryView{read: time.Now()})
 	return s
 }
 
@@ -110,7 +110,7 @@ func (s *standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 				continue
 			}
 			if a == failover.Prepare {
-				_ = s.verifyOnce() // the promotion reports a failure
+				_ = s.verifyOnce(ctx) // the promotion reports a failure
 			} else if done, err := s.servePromotion(ctx, promotionRequest{automatic: true, reply: make(chan promotionReply, 1)}); done {
 				return true, err
 			} else if !errors.Is(err, errNotDue) {
@@ -134,8 +134,8 @@ func (s *standby) defers() bool {
 }
 
 // verifyOnce reads every page, unless that was just done.
-func (s *standby) verifyOnce() error {
-	return s.copy.checkFile(time.Since(s.copy.lastVerified()) > time.Minute)
+func (s *standby) verifyOnce(ctx context.Context) error {
+	return s.copy.checkFile(ctx, time.Since(s.copy.lastVerified()) > time.Minute)
 }
 
 func (s *standby) record(began time.Time, err error) {
@@ -143,6 +143,8 @@ func (s *standby) record(began time.Time, err error) {
 	defer s.mu.Unlock()
 	if s.position, s.failure = s.dir.Position, err; err == nil {
 		s.ready, s.current, s.restores = true, began, 0
+	} else if errors.Is(err, errRestore) {
+		s.restores++
 	}
 }
 
@@ -161,15 +163,15 @@ func (s *standby) markUnready() {
 func (s *standby) health() Health {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lag := time.Since(s.current)
-	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready, primary: s.primary}
+	lag, primary := time.Since(s.current), s.upstream.view()
+	h := Health{Role: roleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), ready: s.ready, primary: primary.owner.Host}
 	h.WaitingFor, h.restoring = s.waitingFor(), !s.ready && s.failure == nil
 	if lag > s.MaxLag && s.claimed == 0 {
 		h.raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}
-	for _, a := range s.upstream {
-		if a.Name == replica.AlarmNoPrimary && !s.stopped && s.hearsPrimary() {
-			a = replica.Alarm{Name: replica.AlarmBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", s.primary)}
+	for _, a := range primary.alarms {
+		if a.Name == replica.AlarmNoPrimary && !primary.stopped && s.hearsPrimary() {
+			a = replica.Alarm{Name: replica.AlarmBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", primary.owner.Host)}
 			h.relayed = true
 		}
 		h.Alarms = append(h.Alarms, a)
@@ -199,7 +201,7 @@ func (s *standby) history(ctx context.Context) (replica.History, error) {
 
 // poll fetches the next increments by name, which needs no listing. Less often it surveys the bucket.
 func (s *standby) poll(ctx context.Context) error {
-	if err := s.copy.checkFile(false); err != nil {
+	if err := s.copy.checkFile(ctx, false); err != nil {
 		return err
 	}
 	if s.copy.usable() && time.Since(s.surveyed) < s.timing().survey-s.Interval/2 {
@@ -219,7 +221,7 @@ func (s *standby) survey(ctx context.Context) error {
 	}
 	if h.Current != nil {
 		s.joined.Store(true)
-		beat, err := s.replica.Heartbeat(ctx, h.Current)
+		beat, err := s.readPrimary(ctx, h.Current, s.surveyed)
 		if err != nil {
 			return err
 		}
@@ -229,10 +231,6 @@ func (s *standby) survey(ctx context.Context) error {
 		if beat.Alive() {
 			s.attempts = 0
 		}
-		s.mu.Lock()
-		s.primary, s.stopped = h.Current.Host, beat.State == replica.Stopped
-		s.upstream, s.uncounted = replica.PrimaryAlarms(h.Current, beat), uncounted(beat, s.identity().Member())
-		s.mu.Unlock()
 		if s.copy.usable() && h.Current.Number == s.dir.Position.Epoch {
 			if done, err := s.advanceToEnd(ctx, beat); done || err != nil {
 				return err
@@ -280,7 +278,10 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 		if at.Epoch > target.Epoch || at.Epoch == h.Current.Number && at.TXID > target.TXID {
 			return target, fmt.Errorf("%w: it is older than this standby; `holdfast sqlite replicate --force` continues from the standby's file", replica.ErrDamaged)
 		}
-		if at.Epoch == target.Epoch {
+		if err := s.enterEpoch(ctx, target.Epoch); err != nil && !errors.Is(err, errGap) {
+			return target, err
+		}
+		if s.dir.Position.Epoch == target.Epoch {
 			err := s.copy.advance(ctx, target.TXID)
 			if s.dir.Position == target.Position || err != nil && !errors.Is(err, errGap) {
 				return target, err
@@ -294,6 +295,24 @@ func (s *standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 	}
 	s.restores = 0
 	return target, nil
+}
+
+// enterEpoch moves the file into a later epoch, if that rests on its own. Otherwise the file stays short of it.
+func (s *standby) enterEpoch(ctx context.Context, epoch uint64) error {
+	route, err := s.replica.Route(ctx, replica.Base{Position: s.dir.Position}, replica.Base{Position: replica.Position{Epoch: epoch}})
+	if err != nil {
+		return err
+	}
+	for _, next := range route {
+		if err := s.copy.advance(ctx, next.TXID); err != nil || s.dir.Position.TXID != next.TXID {
+			return err
+		}
+		if err := s.copy.enter(next.Epoch); err != nil {
+			return err
+		}
+		s.Log.Info("continuing in the next epoch", "epoch", next.Epoch, "txid", next.TXID)
+	}
+	return nil
 }
 
 // catchUpDespite reaches the end of an epoch whose damage is in files that the standby no longer needs.

@@ -1,14 +1,12 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -17,15 +15,12 @@ import (
 var (
 	errSuperseded = errors.New("superseded")
 	errRunning    = errors.New("is running")
-	errStale      = errors.New("stale copy")
-	errUndated    = errors.New("copy of unknown age")
-	errForeign    = errors.New("another file is at the path")
 	errEmptyFile  = errors.New("the file is empty")
 	errChanged    = errors.New("another primary was active during the start: try again")
 )
 
 func (n *node) supersededBy(e *replica.Epoch) error {
-	return refuse("%s is %w by epoch %d on %s. The file is kept, with any commits that were not replicated; `holdfast sqlite follow --rejoin` sets it aside and makes this host a standby",
+	return refuse("%s is %w by epoch %d on %s. The file is now read-only, and has any commits that were not replicated; `holdfast sqlite follow --rejoin` keeps those in a copy, and makes this host a standby",
 		n.shown, errSuperseded, e.Number, e.Host)
 }
 
@@ -46,7 +41,7 @@ func (n *node) tryReplicate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := n.recoverCatalog(ctx, h); err != nil {
+	if err := n.recoverLostCatalog(ctx, h); err != nil {
 		return err
 	}
 	switch present := n.disk.present(); {
@@ -65,11 +60,18 @@ func (n *node) tryReplicate(ctx context.Context) error {
 		return refuse("%s is missing and %s is empty: check the URL, or give --force to start with an empty database", n.shown, n.replica.URL())
 	default:
 		n.Log.Info("no replica to restore, creating an empty database", "path", n.shown)
-		if err := n.disk.setAside(datedLabel()); err != nil {
+		if err := n.disk.moveAside(); err != nil {
 			return err
 		}
 	}
 	return n.replicateFile(ctx, h)
+}
+
+func (n *node) recoverLostCatalog(ctx context.Context, h replica.History) error {
+	if n.Force {
+		return nil
+	}
+	return n.recoverCatalog(ctx, h)
 }
 
 func (n *node) restoreAndTakeOver(ctx context.Context, h replica.History) error {
@@ -92,6 +94,45 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return err
 	}
 	v := admit(e)
+	if err := n.refuseStranger(v, e, h); err != nil {
+		return err
+	}
+	if err := n.requireDown(ctx, h.Newest); err != nil {
+		return err
+	}
+	// A standby is about to take over from a clean stop. Racing it would stop the application twice.
+	age := time.Since(e.beat.Time)
+	justStopped := e.beat.Complete && !e.beat.LeftWritable && age >= 0 && age < takeoverWait
+	if n.automatic && justStopped && n.standbys() == plan.MayTakeOver {
+		wait.Sleep(ctx, takeoverWait-age)
+		return errChanged
+	}
+	if err := n.requireNewest(ctx, v, e, latest); err != nil {
+		return err
+	}
+	c := h.Current
+	if lostIdentity := n.dir.Role == "" && c != nil && c.Host == n.dir.owner.Host; lostIdentity {
+		_ = n.replica.ForgetHost(ctx, c.Node) // or this host would miss its former self as a standby
+	}
+	p := n.newPrimary()
+	defer p.close()
+	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
+	// A delayed heartbeat of the last run must not understate how long the application may run.
+	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
+	if resumable && sameTerms {
+		t, resumes, err := p.tryResuming(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat, exits: e.beat.Exits}, e.sealed)
+		if err != nil {
+			return err
+		}
+		if resumes {
+			return p.run(ctx, t)
+		}
+	}
+	return p.runNewEpoch(ctx, h, e)
+}
+
+// refuseStranger fails for a file that belongs to another database, another URL or an earlier primary.
+func (n *node) refuseStranger(v verdict, e evidence, h replica.History) error {
 	switch v {
 	case otherDatabase:
 		if n.automatic && e.marker.Database == "" && e.empty {
@@ -112,20 +153,20 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		if h.Current.Node == n.dir.Node {
 			return refuse("%s is a stale copy, which is %w by this host's epoch %d: move it away to restore the replica, or give --force once to make it the newest state", n.shown, errSuperseded, h.Current.Number)
 		}
+		if n.dir.Role != rolePrimary { // a restored file, which stays its user's
+			return refuse("%s is %w by epoch %d on %s: move it away to restore the replica, or give --force once to make it the newest state", n.shown, errSuperseded, h.Current.Number, h.Current.Host)
+		}
+		n.yield(false)
 		return n.supersededBy(h.Current)
 	}
-	if err := n.requireDown(ctx, h.Newest); err != nil {
-		return err
-	}
-	// A standby is about to take over from a clean stop. Racing it would stop the application twice.
-	age := time.Since(e.beat.Time)
-	if justStopped := e.beat.Complete && age >= 0 && age < takeoverWait; n.automatic && justStopped && n.hasStandby() {
-		wait.Sleep(ctx, takeoverWait-age)
-		return errChanged
-	}
-	if v == truncated && n.Exec != "" && !n.disk.inUse() {
+	return nil
+}
+
+// requireNewest fails unless the files have everything that the bucket does. It returns errChanged once it has given a truncated one up.
+func (n *node) requireNewest(ctx context.Context, v verdict, e evidence, latest replica.Point) error {
+	if v == truncated && n.Exec != "" {
 		n.Log.Warn("local file lost commits that the bucket has")
-		if err := n.disk.setAside(datedLabel()); err != nil {
+		if err := n.becomeStandby(ctx); err != nil {
 			return err
 		}
 		return errChanged
@@ -140,32 +181,54 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 			return err
 		}
 	}
-	if err := n.disk.admitMembers(ctx, e); err != nil {
-		return err
+	may := refuseStale
+	if n.automatic {
+		may = restoreStale
+	} else if n.Exec != "" {
+		may = restoreTruncated
 	}
-	c := h.Current
-	if lostIdentity := n.dir.Role == "" && c != nil && c.Host == n.dir.owner.Host; lostIdentity {
-		_ = n.replica.ForgetHost(ctx, c.Node) // or this host would miss its former self as a standby
+	return n.directory.admitMembers(ctx, e, may)
+}
+
+// tryResuming opens the file, and reports whether Litestream can continue t's epoch in it.
+// A sealed file stays so until no other host can take over without waiting for this one.
+func (p *primary) tryResuming(ctx context.Context, t tenure, sealed bool) (_ tenure, resumes bool, err error) {
+	p.replica.ContinueAfter(t.epoch.Number, t.previous)
+	if sealed {
+		if err := p.announce(ctx, t); err != nil {
+			return t, false, err
+		}
+		t.announced, t.previous.Sealed = true, false
 	}
-	p, err := n.openPrimary(ctx)
+	if err := p.open(ctx, sealed); err != nil {
+		return t, false, err
+	}
+	return t, p.writer.pinWAL(t.epoch, t.txid, func() {}), nil
+}
+
+// runNewEpoch runs the primary in a new epoch that begins with a snapshot of the admitted file.
+func (p *primary) runNewEpoch(ctx context.Context, h replica.History, e evidence) error {
+	prepare := func() error {
+		if err := p.open(ctx, e.sealed); err != nil {
+			return err
+		}
+		return p.writer.prepareWrites()
+	}
+	if !e.sealed { // an epoch can resume beside a console's transaction, but not begin
+		if err := prepare(); err != nil {
+			return err
+		}
+	}
+	epoch, err := p.nextEpoch(ctx, h, e.marker.Database, &e)
 	if err != nil {
 		return err
 	}
-	defer p.writer.close()
-	resumable := v == admitted && !n.Force && c != nil && c == h.Newest && c.Instance == n.dir.owner.Instance && latest.Epoch == c.Number && n.dir.Closing != c.Number
-	// A delayed heartbeat of the last run must not understate how long the application may run.
-	sameTerms := (e.beat.Promises != nil) == (n.PeerAddress != "") && (e.beat.Lease() == 0 || e.beat.Lease() >= p.keeper.Lease)
-	if resumable && sameTerms && p.writer.pinWAL(c, latest.TXID, func() {}) {
-		n.replica.ContinueAfter(c.Number, e.beat)
-		return p.run(ctx, tenure{epoch: c, txid: latest.TXID, previous: e.beat, exits: e.beat.Exits})
+	if e.sealed {
+		if err := prepare(); err != nil {
+			return err
+		}
 	}
-	if err := p.writer.prepareWrites(); err != nil { // an epoch can resume beside a console's transaction, but not begin
-		return err
-	}
-	if c, err = n.nextEpoch(ctx, h, e.marker.Database, &e); err != nil {
-		return err
-	}
-	return p.run(ctx, tenure{epoch: c, exits: e.beat.Exits})
+	return p.run(ctx, tenure{epoch: epoch, exits: e.beat.Exits})
 }
 
 // gatherEvidence also returns the latest point, which is zero if the replica cannot be restored.
@@ -195,105 +258,4 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e evidenc
 	}
 	err = n.disk.inspect(ctx, &e)
 	return e, latest, err
-}
-
-// requireDown watches the heartbeat of e until it has expired, and fails if the owner is running.
-// It waits for an owner that is starting or stopping, and then returns errChanged.
-func (n *node) requireDown(ctx context.Context, e *replica.Epoch) error {
-	if e == nil || e.Instance == n.dir.owner.Instance { // we hold that instance's lock
-		return nil
-	}
-	beat, err := n.replica.Heartbeat(ctx, e)
-	var changed error
-	for since := time.Now(); err == nil && beat.Alive() && time.Since(since) < beat.Timeout(); {
-		if !wait.Sleep(ctx, claimPoll) {
-			return ctx.Err()
-		}
-		last := beat
-		if beat, err = n.replica.Heartbeat(ctx, e); err != nil || beat.Stamp() == last.Stamp() {
-			continue
-		}
-		if beat.State == replica.Running {
-			return refuse("%s holds epoch %d of %s and %w: to replace it, let `holdfast sqlite follow` catch up with that epoch, then promote", e.Host, e.Number, n.replica.URL(), errRunning)
-		}
-		if changed == nil && beat.State != replica.Stopped {
-			n.Log.Info("waiting for another primary", "host", e.Host, "state", beat.State)
-		}
-		since, changed = time.Now(), errChanged
-	}
-	return cmp.Or(err, changed)
-}
-
-// claim takes the next epoch and holds it until settle is called. Unless it
-// was started, settle abandons it, so that the old primary can continue.
-func (n *node) claim(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
-	promiseAgain := n.observer.Withhold()
-	if e, err = n.replica.Claim(ctx, h, database, n.dir.owner); err != nil {
-		promiseAgain()
-		return nil, nil, err
-	}
-	n.claims++
-	release := n.replica.HoldClaim(ctx, e)
-	return e, func() {
-		if release(); !e.Started.IsZero() {
-			n.observer.Started(e.Number)
-			promiseAgain()
-			return
-		}
-		promiseAgain()
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
-		defer cancel()
-		_ = n.replica.Abandon(ctx, e) // otherwise the claim times out
-	}, nil
-}
-
-// nextEpoch claims and starts an epoch for the local file. judged is what the
-// file was compared with, or nil if we are the running primary.
-func (n *node) nextEpoch(ctx context.Context, h replica.History, database string, judged *evidence) (*replica.Epoch, error) {
-	e, settle, err := n.claim(ctx, h, database)
-	if err != nil {
-		return nil, err
-	}
-	defer settle()
-	claimed := n.clock()
-	// Until the claim, another host could still start or resume an epoch.
-	now, err := n.replica.History(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if now.Current == nil {
-		return e, n.replica.Start(ctx, e, nil)
-	}
-	if h.Current == nil || now.Current.Number != h.Current.Number {
-		return nil, errChanged
-	}
-	if judged != nil {
-		if err := n.confirmEvidence(ctx, e, now.Current, judged, claimed); err != nil {
-			return nil, err
-		}
-	}
-	parent, err := n.replica.End(ctx, h.Current.Number)
-	if err != nil {
-		return nil, err
-	}
-	e.Forced = n.Force && judged != nil
-	return e, n.replica.Start(ctx, e, &parent)
-}
-
-// confirmEvidence waits for the last writer to be fenced, and checks that nothing was written since the file was judged.
-func (n *node) confirmEvidence(ctx context.Context, claim, current *replica.Epoch, judged *evidence, claimed failover.Instant) error {
-	writer, _, err := n.replica.LastWriter(ctx, current)
-	if err != nil {
-		return err
-	}
-	if last, verdict, err := n.awaitHandover(ctx, claim, writer, claimed, nil); err != nil {
-		return err
-	} else if n.automatic && last.Promises != nil && verdict != failover.Safe {
-		return fmt.Errorf("other hosts may still keep the application on %s running: if it is down, start this host once with `holdfast sqlite replicate`", writer.Host)
-	}
-	beat, err := n.replica.Heartbeat(ctx, judged.current)
-	if err == nil && (beat.Revision != judged.beat.Revision || beat.TXID != judged.beat.TXID || writer.Number > judged.current.Number) {
-		err = errChanged
-	}
-	return err
 }

@@ -16,23 +16,20 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/infra/bucket"
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 const (
 	stateVersion  = 1
-	stateSuffix   = "-holdfast"
 	stateFile     = "state.json"
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
-	orphanPrefix  = "orphan-"
 
 	// Every release removes these with Litestream's local files, because of their prefix.
 	overwrittenFile = "epoch-overwritten"
-	sealFile        = "epoch-seal.json"
+	stampFile       = "epoch-seal.json"
+	endFile         = "epoch-end.json"
 
 	roleStarting = replica.RoleStarting
 	rolePrimary  = replica.RolePrimary
@@ -48,14 +45,20 @@ type state struct {
 	// Closing is an epoch of a primary for which a last heartbeat may still be on its way.
 	Closing uint64 `json:"closing,omitempty"`
 
+	// SealAtStart says that another host may replace this primary while it is down.
+	SealAtStart bool `json:"seal_at_start,omitempty"`
+
 	// The rest describes a standby.
 	Source       source           `json:"source,omitzero"`
 	Database     string           `json:"database,omitempty"`
 	Position     replica.Position `json:"position,omitzero"`
 	Checksum     uint64           `json:"checksum,omitempty,string"`
-	Updating     bool             `json:"updating,omitempty"` // the file may be torn
+	Updating     bool             `json:"updating,omitempty"` // the file may be torn; without a Checksum, it is discarded
 	SchemaOffset uint32           `json:"schema_offset,omitempty"`
 }
+
+// discarded reports whether a standby's file waits to be overwritten.
+func (s state) discarded() bool { return s.Role == roleStandby && s.Updating && s.Checksum == 0 }
 
 // source is the stored form of bucket.Options.
 type source struct {
@@ -126,13 +129,55 @@ func (d *stateDir) load(db string) (err error) {
 		return err
 	}
 	_ = os.Remove(d.path(stoppingFile))
-	for _, name := range []string{"reserve", "reserve-inodes"} { // of earlier releases
-		_ = os.RemoveAll(d.path(name))
-	}
+	d.removeObsolete()
 	d.place = string(fmt.Append(boot, st.Dev, st.Ino))
 	d.identify()
 	return atomicfile.SyncDir(filepath.Dir(db))
 }
+
+// removeObsolete deletes what only earlier releases use.
+func (d *stateDir) removeObsolete() {
+	entries, _ := os.ReadDir(d.handle.Name())
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), "reserve") || strings.HasPrefix(e.Name(), "orphan-") {
+			_ = os.RemoveAll(d.path(e.Name()))
+		}
+	}
+}
+
+// forget durably removes the saved state.
+func (d *stateDir) forget() error {
+	if err := d.remove(stateFile); err != nil {
+		return err
+	}
+	d.state = state{Node: d.Node}
+	return nil
+}
+
+// remove durably deletes a file of the state directory, if it exists.
+func (d *stateDir) remove(name string) error {
+	if err := os.Remove(d.path(name)); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return d.handle.Sync()
+}
+
+// destroy deletes the directory of a database that no longer exists, and releases the lock.
+func (d *stateDir) destroy() error {
+	d.close()
+	return os.RemoveAll(d.handle.Name())
+}
+
+// removeStateDir deletes the damaged state directory of db.
+func removeStateDir(db string) error { return os.RemoveAll(db + stateSuffix) }
+
+// removeState deletes the damaged state file of db.
+func removeState(db string) error { return os.Remove(filepath.Join(db+stateSuffix, stateFile)) }
+
+// isStopping reports whether the process that manages db is about to end.
+func isStopping(db string) bool { return exists(filepath.Join(db+stateSuffix, stoppingFile)) }
 
 func (d *stateDir) identify() {
 	host, _ := os.Hostname()
@@ -184,23 +229,6 @@ func readState(db string) (s state, err error) {
 	return s, nil
 }
 
-// StandbySource returns the bucket that the standby at path follows.
-func StandbySource(path string) (bucket.Options, error) {
-	path, err := resolvePath(path)
-	if err != nil {
-		return bucket.Options{}, err
-	}
-	s, err := readState(path)
-	if err == nil && s.Role != roleStandby {
-		err = notStandby(path)
-	}
-	return bucket.Options(s.Source), err
-}
-
-func notStandby(path string) error {
-	return refuse("%s is not a standby: `holdfast sqlite follow` creates one, and `holdfast sqlite replicate` starts a primary", cmp.Or(rootOf(path), path))
-}
-
 func (d *stateDir) save(s state) error {
 	s.Version, s.Node = stateVersion, d.Node
 	data, err := json.Marshal(s)
@@ -242,89 +270,4 @@ func (d *stateDir) tempFile() (*os.File, error) {
 func (d *stateDir) markStopping() {
 	d.stopping = true
 	_ = os.WriteFile(d.path(stoppingFile), nil, 0o600)
-}
-
-// removeInspections deletes the copies of snapshots that a killed process left.
-func (d *stateDir) removeInspections(epoch uint64) {
-	entries, _ := os.ReadDir(d.path(replica.Dir(epoch)))
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), inspectPrefix) {
-			_ = os.Remove(d.path(replica.Dir(epoch) + e.Name()))
-		}
-	}
-}
-
-// removeStaging deletes Litestream's local files.
-func (d *stateDir) removeStaging() {
-	entries, _ := os.ReadDir(d.handle.Name())
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), "epoch-") {
-			_ = os.RemoveAll(d.path(e.Name()))
-		}
-	}
-}
-
-// stateSize returns the bytes in the state directories.
-func (n *node) stateSize() (bytes int64) {
-	dir := n.dir.path("")
-	if n.directory != nil {
-		dir = filepath.Dir(n.Path)
-	}
-	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {
-		if info != nil && info.Mode().IsRegular() {
-			bytes += info.Size()
-		}
-		return nil
-	})
-	return bytes
-}
-
-// resolvePath follows symbolic links, as SQLite does when it names the WAL. For a directory it returns the catalog.
-func resolvePath(path string) (string, error) {
-	if path == "" || strings.Contains(path, "://") {
-		return "", invalid("expected the path of a database file or a directory: check the order of the arguments")
-	}
-	directory := strings.HasSuffix(path, "/")
-	path, err := filepath.Abs(path)
-	if err != nil {
-		return "", err
-	}
-	dir, name := path, ""
-	if !exists(path) {
-		dir, name = filepath.Split(path)
-	}
-	if dir, err = filepath.EvalSymlinks(dir); err != nil {
-		return "", invalid("%w: check the path, or create the directory", err)
-	}
-	path = filepath.Join(dir, name)
-	if info, err := os.Stat(path); err == nil && info.IsDir() || err != nil && directory {
-		path = filepath.Join(path, hiddenDir, catalogName)
-	} else if err == nil && !info.Mode().IsRegular() {
-		return "", invalid("%s is %w: name a file or a directory", path, dbfile.ErrNotDatabase)
-	}
-	if strings.ContainsAny(path, "?#%") {
-		return "", invalid("Litestream cannot open %s: choose a path without ?, # and %%", path)
-	}
-	return path, nil
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
-// renameNew renames a file durably, and fails if the target exists.
-func renameNew(from, to string) error {
-	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
-		if err = os.Link(from, to); err == nil {
-			err = os.Remove(from)
-		}
-	}
-	if errors.Is(err, fs.ErrExist) {
-		return refuse("cannot move %s: %s exists; move or remove it", from, to)
-	} else if err != nil {
-		return fmt.Errorf("rename %s to %s: %w", from, to, err)
-	}
-	return atomicfile.SyncDir(filepath.Dir(to))
 }

@@ -22,13 +22,13 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 	var last uint64
 	var end dbfile.WALPosition
 	continuous := func() bool {
-		staged := p.lastStaged(e.Number)
+		staged := p.dir.lastStaged(e.Number)
 		last, end = uint64(staged.MaxTXID), dbfile.PositionOf(staged)
 		wal, err := p.db.WAL()
 		return err == nil && last >= txid && wal.Includes(end) && !p.wasOverwritten()
 	}
-	pinned := p.pinSealed(e, txid) || continuous() && p.db.Retain(e.Database, e.Number) == nil
-	if beforeResume(); pinned && continuous() && (last == txid || exists(p.stagedFile(e.Number, txid+1))) {
+	pinned := p.pinStamped(e, txid) || continuous() && p.db.Retain(e.Database, e.Number) == nil
+	if beforeResume(); pinned && continuous() && (last == txid || exists(p.dir.stagedFile(e.Number, txid+1))) {
 		if p.pinnedAt = last; last == txid {
 			p.resumedAt = end
 		}
@@ -39,11 +39,32 @@ func (p *primary) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 	return false
 }
 
+// pinStamped lets Litestream continue in a new WAL, if the file is as a clean stop left it after the upload of txid.
+// The caller holds p.pinMu.
+func (p *primary) pinStamped(e *replica.Epoch, txid uint64) bool {
+	r, intact := p.loadStamp()
+	staged := p.dir.lastStaged(e.Number)
+	last := uint64(staged.MaxTXID)
+	stoppedThere := r.WAL.Frames > 0 && r.WAL == dbfile.PositionOf(staged)
+	if !stoppedThere || last < txid {
+		return false
+	}
+	if !intact {
+		p.Log.Info("uploading a snapshot", "reason", "the file was changed or touched while holdfast was stopped")
+		return false
+	}
+	if p.db.Retain(e.Database, e.Number) != nil {
+		return false
+	}
+	_, err := p.stageStamped(e, r.File, last+1)
+	return err == nil
+}
+
 // releasePin ends the pin once Litestream has read the WAL.
 func (p *primary) releasePin(e *replica.Epoch) {
 	p.pinMu.Lock()
 	defer p.pinMu.Unlock()
-	if p.pinnedAt > 0 && uint64(p.lastStaged(e.Number).MaxTXID) > p.pinnedAt {
+	if p.pinnedAt > 0 && uint64(p.dir.lastStaged(e.Number).MaxTXID) > p.pinnedAt {
 		p.pinnedAt = 0
 		p.db.Unpin()
 	}
@@ -102,7 +123,7 @@ func (p *primary) restartLitestream() error {
 		return err
 	}
 	e, txid := p.monitor.epoch, p.monitor.position()
-	if !p.leaving.Load() && (txid == 0 && p.lastStaged(e.Number).MaxTXID == 0 || p.writer.pinWAL(e, txid, func() {})) {
+	if !p.leaving.Load() && (txid == 0 && p.dir.lastStaged(e.Number).MaxTXID == 0 || p.writer.pinWAL(e, txid, func() {})) {
 		return p.resumeLitestream()
 	}
 	return p.replaceEpoch()
@@ -197,4 +218,19 @@ func (m *monitor) position() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return max(m.txid, m.uploaded)
+}
+
+// checkOverwritten looks for a copy over the open file, and records it for the next start.
+func (p *primary) checkOverwritten() {
+	p.db.CheckOverwritten()
+	if p.db.Overwritten() {
+		p.recordOverwrite()
+	}
+}
+
+// watchOverwrite has Litestream stopped after a copy over the open file. Its next snapshot would put that into the replica.
+func (m *monitor) watchOverwrite() {
+	if m.p.checkOverwritten(); m.p.db.Overwritten() {
+		offer(m.stalled, dbfile.ErrReplaced)
+	}
 }

@@ -24,7 +24,7 @@ type timing struct {
 	report    time.Duration // a standby's report on itself
 }
 
-func (o *Options) timing() (t timing) {
+func (o *Settings) timing() (t timing) {
 	t.heartbeat = min(max(o.Interval-replica.HeartbeatInterval, replica.HeartbeatInterval), 30*time.Second)
 	t.list = min(max(6*o.Interval, 10*time.Second), 2*time.Minute)
 	t.audit = min(max(3*o.Interval, 8*time.Second), 2*time.Minute)

@@ -124,7 +124,7 @@ func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
 func (u *uploader) finish(r syncResult) {
 	u.busy = false
 	u.hurry(false)
-	u.p.updateSeal()
+	u.p.updateStamp(u.p.db)
 	var leftOut bool
 	u.update(func() {
 		u.syncErr, u.uploaded = r.err, max(u.uploaded, r.txid)
@@ -195,7 +195,7 @@ func (u *uploader) supervise(ctx context.Context) {
 		go u.probe(ctx, fmt.Sprint("primary-", u.probes%8))
 	}
 	size := int64(-1)
-	if info, err := os.Stat(u.p.stagedFile(u.epoch.Number, txid+1)); err == nil && u.io > 0 {
+	if info, err := os.Stat(u.p.dir.stagedFile(u.epoch.Number, txid+1)); err == nil && u.io > 0 {
 		size = info.Size()
 	}
 	if quiet := u.stall.stalled(now, size); quiet > 0 {

@@ -136,7 +136,7 @@ func (m *monitor) audit(ctx context.Context) {
 		if !m.p.isMember() {
 			_ = m.p.replica.Publish(ctx, m.epoch) // the next audit tries again
 		}
-		if level := compactions.observe(result.Files, m.p.snapshotPeriod(), starved, time.Now()); level > 0 {
+		if level := compactions.observe(result.Files, snapshotPeriod(m.p.Retention), starved, time.Now()); level > 0 {
 			offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
 		}
 		pause *= time.Duration(min(1+len(result.Files)/1000, 8)) // a request lists 1000 files

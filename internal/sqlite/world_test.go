@@ -50,6 +50,13 @@ type world struct {
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
 	violations []string
 
+	cron, brokenSeals, alwaysBases bool          // see setup
+	outside, refused               int           // commits of other programs than the application
+	restores                       int           // of a whole abstract file
+	restoreTime                    time.Duration // of each
+	stepsToCrash                   int           // of the plan, on any host
+	crashes                        chan crashPoint
+
 	// Only a world with directories has these.
 	scratch   string
 	databases []string // that the application writes to
@@ -80,11 +87,17 @@ type host struct {
 }
 
 // setup says how the hosts run.
-type setup struct{ promises, directory bool }
+type setup struct {
+	promises, directory bool
+	cron                bool // a job on each host keeps committing
+	brokenSeals         bool // and does so despite a seal
+	alwaysBases         bool // no promotion of an abstract file uploads a snapshot
+}
 
 func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
+	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
 	if s.directory {
 		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
 	}
@@ -98,7 +111,7 @@ func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 func (w *world) addHost(promises bool) (h *host) {
 	w.do(func() {
 		h = &host{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
-		h.boot = &boot{host: h, files: files{state: state{Node: h.name}, aside: map[string]image{}}}
+		h.boot = &boot{host: h, files: files{state: state{Node: h.name}}}
 		if w.scratch != "" {
 			h.boot.root = filepath.Join(w.scratch, h.name)
 		}

@@ -115,7 +115,7 @@ func Sniff(path string) (bool, error) {
 	}
 	defer f.Close()
 	var header [headerSize]byte
-	if _, err := io.ReadFull(f, header[:]); err != nil || !strings.HasPrefix(string(header[:]), "SQLite format 3\x00") {
+	if _, err := io.ReadFull(f, header[:]); err != nil || !hasMagic(header[:]) {
 		return false, nil
 	}
 	info, err := f.Stat()

@@ -8,7 +8,6 @@ import (
 	"hash/crc32"
 	"io"
 	"os"
-	"time"
 
 	"github.com/superfly/ltx"
 	"golang.org/x/sys/unix"
@@ -16,22 +15,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
 )
 
-// Offsets in SQLite's database header, and its lock bytes.
 const (
-	headerSize    = 100
-	journalMode   = 18 // two bytes: 1 for a rollback journal, 2 for WAL
-	changeCounter = 24
-	schemaCookie  = 40
-	validFor      = 92
-	pendingByte   = 1 << 30 // followed by the reserved byte
-	sharedFirst   = pendingByte + 2
-	sharedSize    = 510
-)
-
-const (
-	blockSize   = 512 // the smallest page
-	chunkSize   = 256 << 10
-	readerGrace = time.Second // how long an update waits for readers, and new readers for it
+	blockSize = 512 // the smallest page
+	chunkSize = 256 << 10
 )
 
 var (
@@ -46,7 +32,7 @@ func checksum(data []byte, offset int64) (sum uint64) {
 		block := data[:blockSize]
 		if offset == 0 {
 			block = bytes.Clone(block)
-			clear(block[journalMode:][:2])
+			clear(block[writeVersion:][:2])
 			clear(block[changeCounter:][:4])
 			clear(block[validFor:headerSize])
 		}
@@ -85,8 +71,11 @@ func Checksum(path string) (uint64, error) {
 	return checksumFrom(f, 0)
 }
 
-// Copy is a standby's file. It is in rollback-journal mode, so that SQLite's file
-// locks keep readers from seeing half of an update.
+// ErrWritable means that a standby's file has lost its seal, so it may hold another program's commits.
+var ErrWritable = errors.New("no longer sealed")
+
+// Copy is a standby's file: sealed, in WAL mode, and with an empty WAL. An update writes to the file
+// itself, while the locks of the WAL index keep readers from seeing half of it.
 type Copy struct {
 	Sum uint64 // the checksum that the file should have
 	// SchemaOffset is added to the primary's schema cookie. A connection keeps its parsed
@@ -95,51 +84,63 @@ type Copy struct {
 
 	path    string
 	f       *os.File
+	index   *os.File    // the -shm file
 	seen    os.FileInfo // after the last update or verification
 	counter uint32      // the change counter of the update in progress
-	index   *os.File    // the -shm file, while its locks are held
+	locked  bool        // new transactions wait
 	held    bool        // by Hold
 }
 
-// OpenCopy opens a standby's file that should have the given checksum.
+// OpenCopy opens a standby's file that should have the given checksum. It counts as a connection
+// until Close, so that no reader deletes the -wal and -shm files, which those without write access need.
 func OpenCopy(path string, sum uint64) (*Copy, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
-	return &Copy{Sum: sum, path: path, f: f}, nil
+	c := &Copy{Sum: sum, path: path, f: f}
+	if err := c.connect(); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
 }
 
-// MakeCopy turns a restored file into a standby's file and returns its checksum.
+// MakeCopy turns a restored file that no program has open into a standby's file, and returns its checksum.
 func MakeCopy(path string) (uint64, error) {
-	c, err := OpenCopy(path, 0)
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return 0, err
 	}
-	defer c.Close()
-	if err := c.update(func() error { return nil }); err != nil {
+	defer f.Close()
+	c := &Copy{path: path, f: f}
+	if err := c.countChange(func() error { return nil }); err != nil {
 		return 0, err
 	}
-	return checksumFrom(c.f, 0)
+	if err := f.Sync(); err != nil {
+		return 0, err
+	}
+	return checksumFrom(f, 0)
 }
 
-// Close closes the file.
+// Close closes the file, and leaves its -wal and -shm files.
 func (c *Copy) Close() {
 	c.Release()
+	_ = c.index.Close()
 	_ = c.f.Close()
 }
 
 // Touched reports, without reading the file, whether another program may have changed it.
 func (c *Copy) Touched() bool {
 	now, err := os.Stat(c.path)
-	return err != nil || c.seen == nil || !os.SameFile(now, c.seen) || !now.ModTime().Equal(c.seen.ModTime()) || now.Size() != c.seen.Size() || c.hasWAL()
+	if err != nil || c.seen == nil || c.Replaced() {
+		return true
+	}
+	return !now.ModTime().Equal(c.seen.ModTime()) || now.Size() != c.seen.Size() || hasWAL(c.path)
 }
 
-// Replaced reports whether the path now names another file, or none.
-func (c *Copy) Replaced() bool {
-	info, err := c.f.Stat()
-	return err != nil || !isAt(info, c.path)
-}
+// Replaced reports whether the path of the file or of its WAL index now names another file, or none.
+func (c *Copy) Replaced() bool { return !isOpenAt(c.f, c.path) || !isOpenAt(c.index, c.path+"-shm") }
 
 // Intact reads every page and reports whether the data is as the last update left it.
 func (c *Copy) Intact() (ok bool, err error) {
@@ -147,11 +148,11 @@ func (c *Copy) Intact() (ok bool, err error) {
 		return false, err
 	}
 	sum, err := checksumFrom(c.f, 0)
-	return sum == c.Sum && !c.hasWAL(), err
+	return sum == c.Sum && !hasWAL(c.path), err
 }
 
 // Apply applies LTX files that VerifyLTX has accepted, as one transaction. Any
-// error but ErrLocked may leave the file torn.
+// error but ErrLocked and ErrWritable may leave the file torn.
 func (c *Copy) Apply(files []*io.SectionReader) error {
 	return c.update(func() error {
 		for _, file := range files {
@@ -180,7 +181,7 @@ func (c *Copy) apply(file *io.SectionReader) error {
 }
 
 // Overwrite replaces the contents in place, so that open connections see the new
-// pages and parse the schema again. Any error but ErrLocked may leave the file torn.
+// pages and parse the schema again. It discards the WAL. Any error but ErrLocked and ErrWritable may leave the file torn.
 func (c *Copy) Overwrite(source string, sum uint64) error {
 	from, err := os.Open(source)
 	if err != nil {
@@ -193,7 +194,11 @@ func (c *Copy) Overwrite(source string, sum uint64) error {
 	}
 	return c.update(func() error {
 		var before, after [blockSize]byte
-		_, _ = c.f.ReadAt(before[:], 0) // a torn file may be shorter
+		current, _ := readFirstPage(c.f, c.path, WALPosition{}) // a torn file may have none
+		copy(before[:], current.data)
+		if err := c.discardJournals(); err != nil {
+			return err
+		}
 		if _, err := from.ReadAt(after[:], 0); err != nil {
 			return err
 		}
@@ -211,9 +216,26 @@ func (c *Copy) Overwrite(source string, sum uint64) error {
 	})
 }
 
+// discardJournals first moves the seal from the WAL into the file, so that a crash leaves it sealed.
+func (c *Copy) discardJournals() error {
+	if err := os.Remove(c.path + "-journal"); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if !hasWAL(c.path) {
+		return nil
+	}
+	if _, err := c.f.WriteAt(sealedVersions[:], writeVersion); err != nil {
+		return err
+	}
+	if err := c.f.Sync(); err != nil {
+		return err
+	}
+	return truncateDurably(c.path + "-wal")
+}
+
 // adjustHeader turns the primary's database header into the standby's.
 func (c *Copy) adjustHeader(header []byte) {
-	copy(header[journalMode:], []byte{c.mode(), c.mode()})
+	copy(header[writeVersion:], sealedVersions[:])
 	binary.BigEndian.PutUint32(header[changeCounter:], c.counter)
 	binary.BigEndian.PutUint32(header[validFor:], c.counter)
 	binary.BigEndian.PutUint32(header[schemaCookie:], be32(header[schemaCookie:])+c.SchemaOffset)
@@ -250,12 +272,15 @@ func (c *Copy) resize(size int64) error {
 	return c.f.Truncate(size)
 }
 
-// update runs change under SQLite's exclusive lock, and flushes after releasing it.
+// update runs change while readers are locked out, and flushes after letting them in.
 func (c *Copy) update(change func() error) error {
 	err := c.lockExclusive()
 	touched := c.Touched()
 	if err == nil {
-		err = c.countChange(change, c.mode())
+		err = c.requireSeal()
+	}
+	if err == nil {
+		err = c.countChange(change)
 	}
 	if err == nil && !touched { // our write must not hide that of another program
 		c.seen, err = c.f.Stat()
@@ -269,17 +294,20 @@ func (c *Copy) update(change func() error) error {
 	return c.f.Sync()
 }
 
-// SwitchToWAL makes a held file a WAL database, as a primary needs it. SQLite itself
-// could do so only after Release, and would then wait for any new reader.
-func (c *Copy) SwitchToWAL() error {
-	if err := c.lockExclusive(); err != nil {
+// requireSeal fails if the file is a database that accepts writes.
+func (c *Copy) requireSeal() error {
+	page, err := readFirstPage(c.f, c.path, WALPosition{})
+	if err != nil {
 		return err
 	}
-	return errors.Join(c.countChange(func() error { return nil }, walMode), c.f.Sync())
+	if page.content() == Writable {
+		return fmt.Errorf("%s is %w", c.path, ErrWritable)
+	}
+	return nil
 }
 
-// countChange runs change, sets the journal mode and raises the change counter, which makes readers drop their page caches.
-func (c *Copy) countChange(change func() error, mode byte) error {
+// countChange runs change, seals the file and raises the change counter, which makes a reader in rollback mode drop its page cache.
+func (c *Copy) countChange(change func() error) error {
 	var header [headerSize]byte
 	if _, err := c.f.ReadAt(header[:], 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -291,54 +319,11 @@ func (c *Copy) countChange(change func() error, mode byte) error {
 	if _, err := c.f.ReadAt(header[:], 0); err != nil {
 		return err
 	}
-	copy(header[journalMode:], []byte{mode, mode})
+	copy(header[writeVersion:], sealedVersions[:])
 	binary.BigEndian.PutUint32(header[changeCounter:], c.counter)
 	binary.BigEndian.PutUint32(header[validFor:], c.counter)
 	_, err := c.f.WriteAt(header[:], 0)
 	return err
-}
-
-// InUse reports whether a connection has a WAL-mode database open.
-func InUse(path string) bool {
-	f, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: sharedFirst, Len: sharedSize}
-	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
-}
-
-// HasDeletedWAL reports whether a connection uses a WAL that no longer has a name. It saves those
-// commits when it closes, unless another connection has begun a new WAL.
-func HasDeletedWAL(path string) bool {
-	if _, err := os.Lstat(path + "-wal"); !errors.Is(err, os.ErrNotExist) || !InUse(path) {
-		return false
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	const walMode = 2
-	var mode [1]byte
-	_, err = f.ReadAt(mode[:], journalMode)
-	return err == nil && mode[0] == walMode
-}
-
-// HasWriter is InUse without read-only connections. Where it cannot tell them apart, they count.
-func HasWriter(path string) bool {
-	if !InUse(path) {
-		return false
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return true
-	}
-	defer f.Close()
-	// The kernel grants a read lease only if no process has the file open for writing.
-	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_RDLCK)
-	return err != nil
 }
 
 // VerifyLTX checks that file is the complete, undamaged increment txid.

@@ -106,6 +106,7 @@ func TestSchemaWithExtensions(t *testing.T) {
 		data = bytes.ReplaceAll(data, []byte(from), []byte(to))
 	}
 	check(t, os.WriteFile(c.path, data, 0o600))
+	setSeal(t, c.path, Writable)
 	_, err = Check(t.Context(), c.path)
 	check(t, err)
 	db, err := Open(t.Context(), c.path)

@@ -1,129 +1,94 @@
 package dbfile
 
 import (
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"math/rand/v2"
-	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// A standby's file is in rollback-journal mode, but a reader may switch it to WAL mode, as Rails
-// does on each connection. Such a connection keeps a shared lock on the file until it closes.
-// While there is one, an update locks the WAL index instead, and leaves the WAL empty.
+// readerGrace is how long an update waits for readers, and new readers for it.
+const readerGrace = time.Second
 
-const (
-	rollbackMode = 1
-	walMode      = 2
+// connect takes the locks that a connection in WAL mode keeps.
+func (c *Copy) connect() error {
+	err := retryBusy(readerGrace, func() (err error) {
+		if err := shareFile(c.f); err != nil {
+			return err
+		}
+		if c.index == nil {
+			if c.index, err = openJournal(c.f, "-shm"); err != nil {
+				return err
+			}
+		}
+		return joinIndex(c.index, c.path)
+	})
+	if err != nil {
+		return explainWriter(c.path, c.index, err)
+	}
+	return c.TendJournals()
+}
 
-	// Offsets in the WAL index.
-	indexChange   = 8
-	indexIsInit   = 12
-	indexChecksum = 40
-	readLocks     = 123
-	readLockCount = 5
-)
+// TendJournals creates a missing -wal file, and lets whoever may read the database read its journals too.
+func (c *Copy) TendJournals() error {
+	matchAccess(c.index, c.f)
+	wal, err := openJournal(c.f, "-wal")
+	if err != nil {
+		return err
+	}
+	return wal.Close()
+}
 
 // Hold locks readers out until Release or Close, so that none can delay an update. It
 // returns ErrLocked if a read transaction lasts longer than a second.
 func (c *Copy) Hold() error {
 	err := c.lockExclusive()
-	if c.held = err == nil; !c.held {
+	c.held = err == nil
+	if !c.held {
 		c.Release()
 	}
 	return err
 }
 
 // Locked reports whether another connection may be in a transaction.
-func (c *Copy) Locked() bool {
-	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: pendingByte, Len: 2 + sharedSize}
-	return unix.FcntlFlock(c.f.Fd(), unix.F_OFD_GETLK, &probe) != nil || probe.Type != unix.F_UNLCK
-}
+func (c *Copy) Locked() bool { return conflicts(c.index, readLocks, readLockCount) }
 
 // Release lets readers in again.
 func (c *Copy) Release() {
-	if c.index != nil {
-		c.writeIndexHeader(indexHeaderSize, 0)
-		_ = c.index.Close()
+	if c.index == nil {
+		return
 	}
-	c.held, c.index = false, nil
-	_ = lock(c.f, unix.F_UNLCK, pendingByte, 2+sharedSize)
-}
-
-// mode is the journal mode in which an update leaves the file.
-func (c *Copy) mode() byte {
-	if c.index != nil {
-		return walMode
+	if c.locked && !hasWAL(c.path) { // otherwise, and after an error, the next reader rebuilds the index
+		_ = resetIndex(c.index)
 	}
-	return rollbackMode
-}
-
-func (c *Copy) storedMode() byte {
-	var mode [1]byte
-	_, _ = c.f.ReadAt(mode[:], journalMode)
-	return mode[0]
-}
-
-// hasWAL reports whether another program has written to the file's WAL.
-func (c *Copy) hasWAL() bool {
-	info, err := os.Stat(c.path + "-wal")
-	return err == nil && info.Size() > 0
+	c.held, c.locked = false, false
+	_ = lock(c.index, unix.F_UNLCK, writeLock, indexUsers-writeLock)
+	_ = shareFile(c.f)
 }
 
 // lockExclusive keeps new readers out, and waits for the others. The caller must call Release, also after an error.
 func (c *Copy) lockExclusive() error {
-	for deadline := time.Now().Add(readerGrace); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if err := c.tryLock(); !isBusy(err) {
-			return err
-		}
+	err := retryBusy(readerGrace, c.tryLock)
+	if errors.Is(err, ErrLocked) {
+		return errLongReader(c.path)
 	}
-	return fmt.Errorf("%s is %w: end the long read transaction", c.path, ErrLocked)
+	return err
 }
 
 func (c *Copy) tryLock() error {
-	if c.index != nil {
-		return lock(c.index, unix.F_WRLCK, readLocks, readLockCount)
+	if inRollbackMode := readVersions(c.f)[1] != walMode && !conflicts(c.index, indexUsers, 1); inRollbackMode { // as an empty file is
+		if err := lockFile(c.f); err != nil {
+			return err
+		}
 	}
-	if err := lock(c.f, unix.F_WRLCK, pendingByte, 2); err != nil {
-		return err
+	if !c.locked {
+		if err := lock(c.index, unix.F_WRLCK, writeLock, readLocks-writeLock); err != nil {
+			return err
+		}
+		c.locked = true
+		if err := invalidateIndex(c.index); err != nil {
+			return err
+		}
 	}
-	err := lock(c.f, unix.F_WRLCK, sharedFirst, sharedSize)
-	if !isBusy(err) || c.storedMode() != walMode {
-		return err
-	}
-	// This keeps the last connection from deleting the index, and any from changing the mode.
-	if err := lock(c.f, unix.F_RDLCK, sharedFirst, sharedSize); err != nil {
-		return err
-	}
-	index, err := os.OpenFile(c.path+"-shm", os.O_RDWR, 0)
-	if err != nil { // a connection may be about to create it
-		return unix.EAGAIN
-	}
-	if err := lock(index, unix.F_WRLCK, writeLock, readLocks-writeLock); err != nil {
-		_ = index.Close()
-		return err
-	}
-	c.index = index
-	c.writeIndexHeader(indexHeaderSize) // new transactions wait while the two copies differ
-	return c.tryLock()
-}
-
-// writeIndexHeader stores the header of the WAL index at the given offsets, with another
-// change counter. That makes readers drop their page caches.
-func (c *Copy) writeIndexHeader(offsets ...int64) {
-	var header indexHeader
-	if _, err := c.index.ReadAt(header[:], 0); err != nil || header[indexIsInit] == 0 {
-		return // no connection has read a page through this index
-	}
-	binary.NativeEndian.PutUint32(header[indexChange:], rand.Uint32())
-	_ = header.write(c.index, offsets...) // the file has this size already
-}
-
-func isBusy(err error) bool { return errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) }
-
-func lock(f *os.File, kind int16, start, length int64) error {
-	return unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: start, Len: length})
+	return lock(c.index, unix.F_WRLCK, readLocks, readLockCount)
 }

@@ -25,6 +25,8 @@ const (
 	repairTimeout = 200 * time.Millisecond
 )
 
+var busyPragma = fmt.Sprintf("&_pragma=busy_timeout(%d)", busyTimeout.Milliseconds())
+
 // Errors that callers tell apart with errors.Is.
 var (
 	ErrNotDatabase = errors.New("not a SQLite database")
@@ -42,9 +44,7 @@ type DB struct {
 	mu     sync.Mutex
 	conn   *sql.Conn
 	pinned bool
-	marked Marker   // the last Mark, with the highest revision seen since
-	fence  *os.File // the WAL index, if the database was fenced
-	fenced bool     // and still is
+	marked Marker // the last Mark, with the highest revision seen since
 
 	revision atomic.Int64
 
@@ -66,21 +66,17 @@ type Marker struct {
 	Revision int64 // grows at each start, stop and Litestream checkpoint
 }
 
-// Open opens or creates a database. It leaves the contents, the journal mode and a fence unchanged.
+// Open opens or creates a database. It leaves the contents, the journal mode and a seal unchanged.
+// A connection to a sealed file can never write.
 func Open(ctx context.Context, path string) (_ *DB, err error) {
 	// SQLite would treat a one-byte file as an empty database and overwrite it.
 	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() == 1) {
 		return nil, fmt.Errorf("%s is %w: check the path", path, ErrNotDatabase)
 	}
 	d := &DB{path: path}
-	if d.pool, err = connect(path, fmt.Sprintf("_pragma=busy_timeout(%d)&_pragma=wal_autocheckpoint(0)", busyTimeout.Milliseconds())); err != nil {
+	if d.pool, err = connect(path, "_pragma=wal_autocheckpoint(0)"+busyPragma); err != nil {
 		return nil, err
 	}
-	if d.fence, err = enterFence(path); err != nil {
-		d.Close()
-		return nil, err
-	}
-	d.fenced = d.fence != nil
 	if err := d.configure(ctx); err != nil {
 		d.Close()
 		return nil, explain(path, err)
@@ -116,9 +112,36 @@ func (d *DB) Close() {
 		_ = d.conn.Close()
 	}
 	_ = d.pool.Close()
-	d.leaveFence()
 	_ = d.index.Close()
 	_ = d.main.Close()
+}
+
+// Checkpoint moves the WAL's commits into the file if no other program has it open. The WAL stays.
+func Checkpoint(ctx context.Context, path string) error {
+	d, err := Open(ctx, path)
+	if err != nil {
+		return err
+	}
+	d.Close()
+	return nil
+}
+
+// MergeWAL moves the WAL's commits into the file and empties the WAL, also beside other connections.
+// It returns ErrLocked if a read transaction outlasts the busy timeout.
+func MergeWAL(ctx context.Context, path string) error {
+	d, err := Open(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	var busy, frames, moved int
+	if err := d.conn.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &moved); err != nil {
+		return explain(path, err)
+	}
+	if busy != 0 {
+		return errLongReader(path)
+	}
+	return nil
 }
 
 // Marker reads the file's marker.
@@ -162,6 +185,16 @@ func (d *DB) Empty() bool {
 	return err == nil && others == 0
 }
 
+// IsBlank is DB.Empty for a file with its WAL, and changes neither.
+func IsBlank(path string) bool {
+	d, err := peek(path, "mode=ro")
+	if err != nil {
+		return false
+	}
+	defer d.Close()
+	return d.Empty()
+}
+
 // CheckpointedRevision returns the revision of a file without its WAL, and changes neither.
 func CheckpointedRevision(path string) (revision int64, err error) {
 	m, err := CheckpointedMarker(path)
@@ -174,16 +207,25 @@ func CheckpointedMarker(path string) (Marker, error) { return markerOf(path, "im
 // PeekMarker returns the marker of a file with its WAL. Unlike a DB, it ends without a checkpoint.
 func PeekMarker(path string) (Marker, error) { return markerOf(path, "mode=ro") }
 
-func markerOf(path, query string) (m Marker, err error) {
-	d := &DB{path: path}
-	if d.pool, err = connect(path, query); err != nil {
-		return m, err
+func markerOf(path, query string) (Marker, error) {
+	d, err := peek(path, query)
+	if err != nil {
+		return Marker{}, err
 	}
 	defer d.Close()
-	if d.conn, err = d.pool.Conn(context.Background()); err != nil {
-		return m, err
-	}
 	return d.Marker()
+}
+
+func peek(path, query string) (d *DB, err error) {
+	d = &DB{path: path}
+	if d.pool, err = connect(path, query+busyPragma); err != nil {
+		return nil, err
+	}
+	if d.conn, err = d.pool.Conn(context.Background()); err != nil {
+		d.Close()
+		return nil, err
+	}
+	return d, nil
 }
 
 // Litestream would create its tables itself, but a busy application can keep it from getting the write lock.
@@ -248,7 +290,6 @@ func (d *DB) write(attempt func() error) error {
 	d.Unpin()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.liftFence()
 	for deadline := time.Now().Add(busyTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := attempt(); !errors.Is(err, ErrLocked) {
 			return err
@@ -306,7 +347,6 @@ func (d *DB) markBriefly(database string, epoch uint64) error {
 	d.Unpin()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.liftFence()
 	return d.briefly(func() error { return d.mark(database, epoch) })
 }
 

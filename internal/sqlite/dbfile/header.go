@@ -7,6 +7,35 @@ import (
 	"os"
 )
 
+// Offsets in SQLite's database header.
+const (
+	headerSize    = 100
+	writeVersion  = 18 // SQLite only reads a file that has an unknown one
+	readVersion   = 19 // 1 for a rollback journal, 2 for WAL
+	changeCounter = 24
+	schemaCookie  = 40
+	validFor      = 92
+)
+
+const walMode = 2
+
+// versions are the write version and the read version.
+type versions [2]byte
+
+var (
+	writableVersions = versions{walMode, walMode}
+	sealedVersions   = versions{walMode + 1, walMode}
+)
+
+func readVersions(f *os.File) (v versions) {
+	_, _ = f.ReadAt(v[:], writeVersion) // a short file has none
+	return v
+}
+
+func hasMagic(page []byte) bool {
+	return len(page) >= headerSize && string(page[:16]) == "SQLite format 3\x00"
+}
+
 // Header is what the first bytes of a database file say about its origin.
 type Header struct {
 	Rollback bool // the journal mode is not WAL
@@ -25,7 +54,7 @@ func ReadHeader(path string) (Header, error) {
 	if _, err := io.ReadFull(f, header[:]); err != nil {
 		return Header{}, fmt.Errorf("read the header of %s: %w", path, err)
 	}
-	return Header{Rollback: header[journalMode] != 2, Copied: be32(header[changeCounter:]) == 1}, nil
+	return Header{Rollback: header[readVersion] != walMode, Copied: be32(header[changeCounter:]) == 1}, nil
 }
 
 // MarkCopied makes Header.Copied true for a file that no program has open.
@@ -39,12 +68,17 @@ func MarkCopied(path string) error {
 	if _, err := io.ReadFull(f, header[:]); err != nil {
 		return fmt.Errorf("read the header of %s: %w", path, err)
 	}
-	if be32(header[validFor:]) == be32(header[changeCounter:]) { // SQLite trusts the header's page count only while these are equal
-		binary.BigEndian.PutUint32(header[validFor:], 1)
-	}
-	binary.BigEndian.PutUint32(header[changeCounter:], 1)
+	setChangeCounter(header[:], 1)
 	if _, err := f.WriteAt(header[:], 0); err != nil {
 		return err
 	}
 	return f.Sync()
+}
+
+// setChangeCounter keeps the header's page count as valid as it was. SQLite trusts that only while the two fields are equal.
+func setChangeCounter(header []byte, counter uint32) {
+	if be32(header[validFor:]) == be32(header[changeCounter:]) {
+		binary.BigEndian.PutUint32(header[validFor:], counter)
+	}
+	binary.BigEndian.PutUint32(header[changeCounter:], counter)
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/superfly/ltx"
 )
 
-// Image builds a database file from the pages of LTX files.
+// Image builds a writable database file from the pages of LTX files.
 type Image struct {
 	*os.File
 	run    []byte // consecutive pages that are not written yet
@@ -32,6 +32,9 @@ func (i *Image) WritePage(h *ltx.Header, pgno uint32, page []byte) error {
 		i.offset = offset
 	}
 	i.run = append(i.run, page...)
+	if pgno == 1 && versions(page[writeVersion:]) == sealedVersions { // plain Litestream uploads a seal as any other change
+		copy(i.run[writeVersion:], writableVersions[:])
+	}
 	return nil
 }
 

@@ -1,130 +1,250 @@
 package dbfile
 
 import (
-	"bytes"
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// withWAL returns an open database whose WAL has these statements.
-func withWAL(t testing.TB, statements string) *DB {
-	d, err := Open(t.Context(), create(t, variedSchema))
-	check(t, err)
-	t.Cleanup(d.Close)
-	check(t, d.PrepareWrites())
-	check(t, d.exec(statements))
-	return d
+// shell starts sqlite3, and returns a function that runs one line and returns its output.
+func shell(t *testing.T, path string) (run func(string) string) {
+	return startShell(t, exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), path))
 }
 
-func read(t testing.TB, path string) []byte {
-	data, err := os.ReadFile(path)
+func startShell(t *testing.T, cmd *exec.Cmd) (run func(string) string) {
+	in, err := cmd.StdinPipe()
 	check(t, err)
-	return data
-}
-
-// emptied reports whether EmptyWAL has truncated the WAL.
-func emptied(t *testing.T, path string) bool {
-	_, _, err := EmptyWAL(path)
+	out, err := cmd.StdoutPipe()
 	check(t, err)
-	return len(read(t, path+"-wal")) == 0
-}
-
-func TestNewWALContinuesOnlyAnUnchangedFile(t *testing.T) {
-	use := func(statement string, staysOpen bool) func(*testing.T, string) {
-		return func(t *testing.T, path string) {
-			db, err := connect(path, "")
-			check(t, err)
-			t.Cleanup(func() { _ = db.Close() })
-			_, err = db.ExecContext(t.Context(), statement)
-			if check(t, err); !staysOpen {
-				check(t, db.Close())
-			}
+	cmd.Stderr = cmd.Stdout
+	check(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+	lines := bufio.NewScanner(out)
+	return func(query string) (output string) {
+		fmt.Fprintf(in, "%s\n.print end\n", query)
+		for lines.Scan() && lines.Text() != "end" {
+			output += lines.Text()
 		}
+		return output
 	}
-	for name, c := range map[string]struct {
-		meanwhile func(*testing.T, string)
-		continues bool
-	}{
-		"chmod":        {func(t *testing.T, path string) { check(t, os.Chmod(path, 0o660)) }, true},
-		"read":         {use("SELECT * FROM t", false), true},
-		"written":      {use("INSERT INTO empty VALUES (1)", false), false},
-		"still open":   {use("INSERT INTO empty VALUES (1)", true), true},
-		"checkpointed": {use("INSERT INTO empty VALUES (1); PRAGMA wal_checkpoint(TRUNCATE)", true), false},
-		"copied over":  {func(t *testing.T, path string) { check(t, os.WriteFile(path, read(t, path), 0o600)) }, false},
+}
+
+const (
+	refused  = "readonly database"
+	firstRow = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES ('first');"
+)
+
+func answers(t *testing.T, console func(string) string, query, want string) {
+	t.Helper()
+	if got := console(query); !strings.Contains(got, want) {
+		t.Fatalf("%s gives %q, want %q", query, got, want)
+	}
+}
+
+// once runs statements on a new connection, which then closes.
+func once(t *testing.T, path string) func(string) string {
+	return func(query string) string {
+		out, _ := exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), path, query).CombinedOutput()
+		return string(out)
+	}
+}
+
+func setSeal(t *testing.T, path string, want Content) {
+	t.Helper()
+	l, err := OpenWriteLock(path)
+	check(t, err)
+	defer l.Close()
+	check(t, l.Acquire(time.Second))
+	if want == Sealed {
+		_, err = l.Seal()
+	} else {
+		err = l.Unseal()
+	}
+	check(t, err)
+	if got, err := ReadContent(path); got != want {
+		t.Fatalf("the content is %d, want %d: %v", got, want, err)
+	}
+}
+
+func TestSealStopsEveryConnection(t *testing.T) {
+	for name, preparation := range map[string]string{
+		"first page in the WAL":  firstRow,
+		"first page in the file": firstRow + "PRAGMA wal_checkpoint(TRUNCATE); UPDATE t SET x = 'other'; UPDATE t SET x = 'first';",
+		"checkpointed WAL":       firstRow + "PRAGMA wal_checkpoint;",
+		"empty WAL":              firstRow + "PRAGMA wal_checkpoint(TRUNCATE);",
+		"reopened":               firstRow + "\n.open PATH\nSELECT x FROM t;",
+		"no connection":          firstRow + "\n.open PATH",
+		"memory-mapped":          "PRAGMA mmap_size=1000000;" + firstRow + "PRAGMA wal_checkpoint(TRUNCATE); SELECT x FROM t;",
+		"rollback journal":       "CREATE TABLE t (x); INSERT INTO t VALUES ('first');",
+		"large pages":            "PRAGMA page_size=65536;" + firstRow,
+		"after a rollback":       firstRow + "PRAGMA cache_size=1; BEGIN; INSERT INTO t VALUES (zeroblob(1000000)); ROLLBACK;",
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := withWAL(t, "DELETE FROM w")
-			want, err := d.WAL()
-			check(t, err)
-			d.Close()
-			seal, end, err := EmptyWAL(d.path)
-			if check(t, err); end != want || len(read(t, d.path+"-wal")) > 0 {
-				t.Fatalf("the WAL was emptied at %v, and ended at %v", end, want)
+			path := filepath.Join(t.TempDir(), "db")
+			used, unused, idle := shell(t, path), shell(t, path), shell(t, path)
+			used(strings.ReplaceAll(preparation, "PATH", path))
+			unused(".timeout 1")
+			idle(".timeout 1")
+			setSeal(t, path, Sealed)
+			for _, console := range []func(string) string{used, unused, once(t, path)} {
+				answers(t, console, "INSERT INTO t VALUES ('lost');", refused)
+				answers(t, console, "PRAGMA journal_mode=WAL; SELECT group_concat(x) FROM t;", "first")
 			}
-			c.meanwhile(t, d.path)
-			d, err = Open(t.Context(), d.path)
-			check(t, err)
-			defer d.Close()
-			check(t, d.Retain("db", 1))
-			if _, err := d.FirstIncrement(seal, 2); (err == nil) != c.continues {
-				t.Errorf("the first increment: %v", err)
-			}
+			setSeal(t, path, Writable)
+			answers(t, idle, "INSERT INTO t VALUES ('second'); SELECT group_concat(x) FROM t;", "first,second")
+			answers(t, used, "SELECT group_concat(x) FROM t; PRAGMA integrity_check;", "first,secondok")
 		})
 	}
 }
 
-func TestOnlyACheckpointedWALIsEmptied(t *testing.T) {
-	for _, statements := range []string{
-		"INSERT INTO empty VALUES (zeroblob(100000))",
-		"DELETE FROM t; VACUUM",
-		"DELETE FROM t; PRAGMA wal_checkpoint(RESTART); INSERT INTO empty VALUES (1)",
-		"PRAGMA wal_checkpoint(RESTART); INSERT INTO empty VALUES (1); PRAGMA cache_size=1; BEGIN; UPDATE t SET b = zeroblob(9000); ROLLBACK",
-	} {
-		d := withWAL(t, statements)
-		before := read(t, d.path)
-		if d.Close(); !FullyCheckpointed(d.path) {
-			t.Errorf("%s: the file lacks a commit after its checkpoint", statements)
-		}
-		check(t, os.WriteFile(d.path, before, 0o600))
-		if emptied(t, d.path) {
-			t.Errorf("%s: the only copy of a commit was deleted", statements)
-		}
+func TestSealBesideTransactions(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	console := shell(t, path)
+	console(firstRow + "BEGIN; INSERT INTO t VALUES ('open');")
+	l, err := OpenWriteLock(path)
+	check(t, err)
+	if err := l.Acquire(10 * time.Millisecond); !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), "of process") {
+		t.Fatalf("during a write transaction: %v", err)
+	}
+	l.Close()
+	answers(t, console, "COMMIT; BEGIN; SELECT group_concat(x) FROM t;", "first,open")
+	setSeal(t, path, Sealed)
+	answers(t, console, "INSERT INTO t VALUES ('lost');", "locked")
+	answers(t, once(t, path), "INSERT INTO t VALUES ('lost');", refused)
+	if err := Checkpoint(t.Context(), path); err != nil {
+		t.Error(err)
+	}
+	setSeal(t, path, Writable)
+	answers(t, once(t, path), "INSERT INTO t VALUES ('beside a reader'); SELECT count(*) FROM t;", "3")
+	answers(t, console, "SELECT count(*) FROM t;", "2")
+}
+
+// The files are copied as a power cut leaves them: without the index, and with any part of the seal's frame.
+func TestSealSurvivesACrash(t *testing.T) {
+	d := withWAL(t, "INSERT INTO empty VALUES (1)")
+	want, err := d.WAL()
+	check(t, err)
+	l, err := d.OpenWriteLock()
+	check(t, err)
+	defer l.Close()
+	check(t, l.Acquire(time.Second))
+	d.Close()
+	if got, err := l.Seal(); got != want {
+		t.Fatalf("the last commit is %v, want %v: %v", got, want, err)
+	}
+	wal := read(t, d.path+"-wal")
+	for lost, want := range map[int]string{0: refused, 1: "2\nok", 4100: "2\nok"} {
+		path := filepath.Join(t.TempDir(), "db")
+		check(t, os.WriteFile(path, read(t, d.path), 0o600))
+		check(t, os.WriteFile(path+"-wal", wal[:len(wal)-lost], 0o600))
+		answers(t, once(t, path), "INSERT INTO empty VALUES (2); SELECT count(*) FROM empty; PRAGMA integrity_check", want)
 	}
 }
 
-func FuzzCommittedPages(f *testing.F) {
-	f.Add(read(f, withWAL(f, "INSERT INTO empty VALUES (1)").path+"-wal"))
-	f.Fuzz(func(t *testing.T, wal []byte) {
-		for number, offset := range readCommittedPages(bytes.NewReader(wal), WALPosition{}).offsets {
-			if int64(be32(wal[offset-frameHeaderSize:])) != number {
-				t.Errorf("page %d is not at %d", number, offset)
-			}
-		}
-	})
+func TestSealKeepsTheStampAndThePosition(t *testing.T) {
+	d := withWAL(t, "INSERT INTO empty VALUES (1)")
+	want, err := d.WAL()
+	check(t, err)
+	d.Close()
+	setSeal(t, d.path, Sealed)
+	if !FullyCheckpointed(d.path) {
+		t.Error("the seal counts as a commit")
+	}
+	check(t, Checkpoint(t.Context(), d.path))
+	stamp, end, err := EmptyWAL(d.path)
+	if end != want {
+		t.Fatalf("the WAL was emptied at %v, want %v: %v", end, want, err)
+	}
+	setSeal(t, d.path, Writable)
+	if now, err := ReadStamp(d.path); now != stamp {
+		t.Errorf("the stamp is %v, want %v: %v", now, stamp, err)
+	}
 }
 
-// A writer that is killed in its commit leaves frames that the WAL index does not count.
-func TestCommitOfAKilledWriter(t *testing.T) {
-	for _, overwritten := range []bool{false, true} {
-		d := withWAL(t, "DELETE FROM w")
-		_, err := d.WAL()
-		check(t, err)
-		header, err := readIndexHeader(d.index)
-		check(t, err)
-		index, err := os.OpenFile(d.path+"-shm", os.O_RDWR, 0)
-		check(t, err)
-		check(t, d.exec("INSERT INTO empty VALUES (zeroblob(100000))"))
-		check(t, header.write(index, 0, indexHeaderSize))
-		if overwritten {
-			check(t, d.Mark("db", 1))
-		}
-		d.Close()
-		check(t, index.Close())
-		if !FullyCheckpointed(d.path) {
-			t.Errorf("overwritten %v: the checkpoint does not count", overwritten)
-		}
-		if empty := emptied(t, d.path); empty != overwritten { // SQLite recovers an intact commit
-			t.Errorf("overwritten %v: emptied %v", overwritten, empty)
-		}
+func TestConnectionToAReplacedFileCannotWrite(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	console := shell(t, path)
+	console(firstRow + "PRAGMA wal_checkpoint(TRUNCATE);")
+	check(t, os.WriteFile(path+".new", read(t, create(t, variedSchema)), 0o600))
+	check(t, os.Rename(path+".new", path))
+	setSeal(t, path, Sealed)
+	answers(t, console, "INSERT INTO t VALUES ('lost');", "unable to open")
+}
+
+// A console keeps the size of the database from before, in the WAL index.
+func TestFormerPrimaryGrowsAsACopy(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	console := shell(t, path)
+	console(firstRow)
+	setSeal(t, path, Sealed)
+	check(t, MergeWAL(t.Context(), path))
+	overwrite(t, path, "CREATE TABLE u AS SELECT zeroblob(100000) x")
+	answers(t, console, "SELECT length(x) FROM u; PRAGMA integrity_check;", "100000ok")
+	answers(t, console, "DELETE FROM u;", refused)
+}
+
+func overwrite(t *testing.T, path, schema string) {
+	t.Helper()
+	source := create(t, schema)
+	sum, err := MakeCopy(source)
+	check(t, err)
+	c, err := OpenCopy(path, 0)
+	check(t, err)
+	defer c.Close()
+	check(t, c.Overwrite(source, sum))
+	if ok, err := c.Intact(); !ok {
+		t.Fatal("the copy is not intact:", err)
+	}
+}
+
+func TestOverwriteDiscardsOnlyASealedWAL(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	console := shell(t, path)
+	console(firstRow)
+	c, err := OpenCopy(path, 0)
+	check(t, err)
+	if err := c.Overwrite(create(t, variedSchema), 0); !errors.Is(err, ErrWritable) {
+		t.Fatalf("over a writable file: %v", err)
+	}
+	c.Close()
+	answers(t, console, "SELECT x FROM t;", "first")
+	setSeal(t, path, Sealed)
+	overwrite(t, path, "CREATE TABLE t (y, x); INSERT INTO t VALUES (1, 'other')")
+	answers(t, console, "SELECT x FROM t;", "other")
+}
+
+func TestReaderWithoutWriteAccess(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.SkipMissing(t, "root", "the reader is another user")
+	}
+	c := newCopy(t, "CREATE TABLE t (x); INSERT INTO t VALUES ('first')")
+	dir := filepath.Dir(c.path)
+	for path, mode := range map[string]os.FileMode{filepath.Dir(dir): 0o755, dir: 0o755, c.path: 0o644} {
+		check(t, os.Chmod(path, mode))
+	}
+	check(t, c.TendJournals())
+	cmd := exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), c.path)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	answers(t, once(t, c.path), "SELECT x FROM t", "first") // it must leave the journals
+	reader := startShell(t, cmd)
+	answers(t, reader, "BEGIN; SELECT x FROM t;", "first")
+	if err := c.Apply([]*io.SectionReader{increment(t, 2, 2, 'a')}); !errors.Is(err, ErrLocked) {
+		t.Fatalf("beside its transaction: %v", err)
+	}
+	reader("COMMIT;")
+	c.Close()
+	for _, value := range []string{"second", "third"} {
+		overwrite(t, c.path, "CREATE TABLE t (x); INSERT INTO t VALUES ('"+value+"')")
+		answers(t, reader, "SELECT x FROM t;", value)
 	}
 }

@@ -1,21 +1,16 @@
 package dbfile
 
 import (
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 
 	"github.com/superfly/ltx"
-	"golang.org/x/sys/unix"
 )
 
-// Sizes from SQLite's description of the WAL and WAL-index formats.
+// Sizes from SQLite's description of the WAL format.
 const (
 	walHeaderSize   = 32
 	frameHeaderSize = 24
-	indexHeaderSize = 48
 )
 
 // WALPosition is the end of a commit in the WAL. The salt changes whenever SQLite reuses the WAL.
@@ -27,6 +22,12 @@ type WALPosition struct {
 // Includes reports whether p is q or a later position in the same WAL.
 func (p WALPosition) Includes(q WALPosition) bool {
 	return p.Salt != 0 && p.Salt == q.Salt && p.Frames >= q.Frames
+}
+
+// BeforeSeal returns the last commit of a sealed file whose WAL ends at p. No frame can follow the seal's.
+func (p WALPosition) BeforeSeal() WALPosition {
+	p.Frames = max(p.Frames-1, 0)
+	return p
 }
 
 // PositionOf returns how much of the WAL a level 0 LTX file covers.
@@ -59,43 +60,6 @@ func (d *DB) AwaitsCheckpoint() bool {
 	defer d.watchMu.Unlock()
 	state, _ := d.checkpointState()
 	return state.salt == end.Salt && int64(state.backfill) < end.Frames
-}
-
-// indexHeader is the start of the WAL index, which has two copies of it.
-type indexHeader [indexHeaderSize]byte
-
-// end returns the position of the last commit.
-func (h indexHeader) end() WALPosition {
-	return WALPosition{binary.BigEndian.Uint64(h[32:]), int64(binary.NativeEndian.Uint32(h[16:]))}
-}
-
-// readIndexHeader waits for a writer that has updated only one of the copies.
-func readIndexHeader(index *os.File) (indexHeader, error) {
-	var data [2 * indexHeaderSize]byte
-	for range 20 {
-		if _, err := index.ReadAt(data[:], 0); err != nil && !errors.Is(err, io.EOF) {
-			return indexHeader{}, err
-		}
-		if header := indexHeader(data[:]); header == indexHeader(data[indexHeaderSize:]) && header[indexIsInit] == 1 {
-			return header, nil
-		}
-		_, _ = unix.Poll(nil, 1) // a simulated clock stands still while the caller holds a mutex
-	}
-	return indexHeader{}, fmt.Errorf("%s has no valid header", index.Name())
-}
-
-// write stores the header at the given offsets, with its checksum.
-func (h indexHeader) write(index *os.File, offsets ...int64) error {
-	order := binary.NativeEndian
-	sum := walChecksum{}.add(order, h[:indexChecksum])
-	order.PutUint32(h[indexChecksum:], sum[0])
-	order.PutUint32(h[indexChecksum+4:], sum[1])
-	for _, offset := range offsets {
-		if _, err := index.WriteAt(h[:], offset); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // checkInPlace fails with ErrReplaced unless the paths name the files that the connection uses. The caller holds d.indexMu.
@@ -134,4 +98,15 @@ func (d *DB) checkInPlace() (err error) {
 func isAt(file os.FileInfo, path string) bool {
 	now, err := os.Stat(path)
 	return err == nil && os.SameFile(file, now)
+}
+
+func isOpenAt(f *os.File, path string) bool {
+	info, err := f.Stat()
+	return err == nil && isAt(info, path)
+}
+
+// hasWAL reports whether the database has a WAL file that is not empty.
+func hasWAL(path string) bool {
+	info, err := os.Stat(path + "-wal")
+	return err == nil && info.Size() > 0
 }

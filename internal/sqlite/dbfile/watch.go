@@ -16,15 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Offsets in the WAL index.
 const (
-	indexBackfill  = 96
-	writeLock      = 120
-	checkpointLock = 121
-	indexUsers     = 128 // every connection has a shared lock here
-	indexAttempted = 128
-	indexSize      = 136
-
 	fingerprintSize = 1 << 20
 	lockRereads     = 10
 )

@@ -66,7 +66,7 @@ func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
 	return Report{
 		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Renewal: h.Renewal, Entering: h.Entering,
 		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
-		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete,
+		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete && !h.LeftWritable,
 		Resigned: h.Resigned, Excluded: excluded,
 	}
 }

@@ -47,7 +47,7 @@ type Report struct {
 	Stopping bool
 	Stopped  bool // holdfast has ended
 	Fenced   bool // and has stopped the application, or never started one
-	Complete bool // and has uploaded every commit
+	Complete bool // and has uploaded every commit, and left no file in which more can follow
 	Resigned bool // or could not, and leaves the role to a standby
 	Excluded bool // the primary seems to rely on the promises of other hosts
 }

@@ -31,7 +31,7 @@ const (
 // ErrTooScattered means that a base would make restores slow.
 var ErrTooScattered = errors.New("the earlier epochs have too many files")
 
-// Base is the content of a link.
+// Base is the content of a link, and of the record that outlasts it.
 type Base struct {
 	Version int `json:"version"`
 	Position
@@ -79,12 +79,17 @@ func (b Base) Trusted(beat Heartbeat) (files []Verified) {
 	return files
 }
 
+// locate returns the replica that holds b, and b's epoch or stream there.
+func (r *Replica) locate(b Base) (*Replica, uint64) {
+	if b.Stream > 0 {
+		return r.root.Streams(b.Epoch), b.Stream
+	}
+	return r.root, b.Epoch
+}
+
 // baseFiles leaves out what a former primary has uploaded after the base's last transaction.
 func (r *Replica) baseFiles(ctx context.Context, b Base) ([]File, error) {
-	source, number := r.root, b.Epoch
-	if b.Stream > 0 {
-		source, number = r.root.Streams(b.Epoch), b.Stream
-	}
+	source, number := r.locate(b)
 	files, err := source.Files(ctx, number)
 	files = slices.DeleteFunc(files, func(f File) bool { return f.Max > b.TXID })
 	for i := range files {
@@ -172,7 +177,11 @@ func (r *Replica) Link(ctx context.Context, epoch uint64, b Base, increment []by
 		return err
 	}
 	b.Version = formatVersion
-	if err := writeRecord(ctx, r, r.fileKey(epoch, SnapshotLevel, 0, plan[0].Max), &b); err != nil {
+	var records errgroup.Group
+	for _, key := range []string{r.fileKey(epoch, SnapshotLevel, 0, plan[0].Max), baseKey(epoch)} {
+		records.Go(func() error { return writeRecord(ctx, r, key, &b) })
+	}
+	if err := records.Wait(); err != nil {
 		return err
 	}
 	return r.Put(ctx, r.Increment(Position{epoch, b.TXID + 1}).Key, bytes.NewReader(increment))

@@ -82,7 +82,9 @@ type Heartbeat struct {
 	HandedBack bool `json:"handed_back,omitempty"`        // it did
 	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
 
-	OtherWriter bool `json:"other_writer,omitempty"` // it would be complete, but another program has the file open for writing
+	OtherWriter  bool `json:"other_writer,omitempty"`  // it would be complete, but another program can still write to the file
+	Sealed       bool `json:"sealed,omitempty"`        // complete, and no program can add a commit
+	LeftWritable bool `json:"left_writable,omitempty"` // stopped without a seal, because it expected no successor
 
 	Linked bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
 

@@ -1,0 +1,53 @@
+//go:build linux
+
+package cli
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
+)
+
+// unsealResult is the JSON of `sqlite unseal`.
+type unsealResult struct {
+	Files []sqlite.Unsealed `json:"files"`
+}
+
+func newSQLiteUnsealCmd(env Env) *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "unseal DB",
+		Short: "Make a sealed database writable",
+		Long: `holdfast seals every file but the primary's, so that SQLite refuses to write to it: "attempt to write a readonly database".
+Unseal a copy of a standby, or the files of a stopped host before you downgrade or uninstall holdfast.
+"run", "replicate" and "promote" need no such step. A sealed file of a running host is refused with code 4.
+
+What you write to a host's unsealed file is replicated only if that host resumes as the primary.`,
+		Example: `  holdfast sqlite unseal copy.db
+  holdfast sqlite unseal storage/`,
+		Args: wantArgs(1, 1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			files, err := sqlite.Unseal(args[0])
+			if err != nil {
+				return sqliteError(err)
+			}
+			return printResult(env, asJSON, unsealResult{files}, printUnsealed)
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+func printUnsealed(w io.Writer, r unsealResult) {
+	for _, file := range r.Files {
+		if file.WasSealed {
+			fmt.Fprintf(w, "Unsealed %s. Connections that have read it must reconnect before they can write.\n", termtext.Clean(file.Path))
+		} else {
+			fmt.Fprintf(w, "%s is not sealed.\n", termtext.Clean(file.Path))
+		}
+	}
+}

@@ -1,0 +1,25 @@
+package sqlite
+
+import (
+	"context"
+	"os/exec"
+	"regexp"
+)
+
+var programName = regexp.MustCompile(`^\s*(?:exec\s+)?([\w./][\w./+-]*)(?:\s|$)`)
+
+// checkCommand finds a syntax error or a missing program in --exec without running it.
+func checkCommand(ctx context.Context, command string, environ []string) error {
+	shell := func(args ...string) error {
+		cmd := exec.CommandContext(ctx, "/bin/sh", args...)
+		cmd.Env = environ
+		return cmd.Run()
+	}
+	if shell("-n", "-c", command) != nil {
+		return refuse("--exec is not a valid shell command: fix it and restart the standby")
+	}
+	if m := programName.FindStringSubmatch(command); m != nil && shell("-c", `command -v "$0" && case $0 in */*) test -x "$0"; esac`, m[1]) != nil {
+		return refuse("--exec names %s, which this host cannot run: install it, or fix the command and restart the standby", m[1])
+	}
+	return nil
+}
