@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
@@ -78,8 +79,9 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("branch", reflect.TypeFor[branch.Branch]())
 	s.Add("sqlite-promote", reflect.TypeFor[sqlite.Promotion]())
 	s.Add("sqlite-restore", reflect.TypeFor[sqlite.Restored]())
+	s.Add("sqlite-unseal", reflect.TypeFor[unsealResult]())
 	s.Add("sqlite-status", reflect.TypeFor[replica.Status]())
-	s.Add("sqlite-health", reflect.TypeFor[sqlite.Health]())
+	s.Add("sqlite-health", reflect.TypeFor[health.Health]())
 	s.Add("measure-postgres", reflect.TypeFor[measure.PostgresReport]())
 	s.Add("lab-list", reflect.TypeFor[labLists]())
 	s.Add("simdisk-cut", reflect.TypeFor[cutResult]())

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -163,7 +164,7 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 						return err
 					}
 					return withCode(exitBroken, errSilent)
-				} else if !errors.Is(err, sqlite.ErrNotRunning) {
+				} else if !errors.Is(err, statedir.ErrNotRunning) {
 					return sqliteError(err)
 				}
 			}

@@ -24,7 +24,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -51,14 +54,14 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
 	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "kill the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
-	flags.DurationVar(&f.StopTimeout, "stop-timeout", sqlite.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
+	flags.DurationVar(&f.StopTimeout, "stop-timeout", host.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.notifyFile, "notify", "", notifyFileUsage)
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics; required unless --listen is on loopback")
 }
 
 func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.Options, err error) {
-	f.MaxLag = cmp.Or(f.MaxLag, f.Interval+sqlite.LagMargin)
+	f.MaxLag = cmp.Or(f.MaxLag, f.Interval+host.LagMargin)
 	switch {
 	case f.Interval < 10*time.Millisecond || f.Interval > time.Hour:
 		return o, errors.New("--interval must be between 10ms and 1h")
@@ -148,7 +151,7 @@ func findLitestream(named string) (string, error) {
 	}
 	path, err := exec.LookPath(cmp.Or(named, "litestream"))
 	if err != nil {
-		return "", fmt.Errorf("cannot find Litestream (%w): %s", err, sqlite.InstallHint)
+		return "", fmt.Errorf("cannot find Litestream (%w): %s", err, litestream.InstallHint)
 	}
 	return filepath.Abs(path)
 }
@@ -157,11 +160,11 @@ func findLitestream(named string) (string, error) {
 func sqliteError(err error) error {
 	is := func(target error) bool { return errors.Is(err, target) }
 	switch {
-	case slices.ContainsFunc([]error{sqlite.ErrRefused, replica.ErrClaimLost}, is):
+	case slices.ContainsFunc([]error{errkind.ErrRefused, replica.ErrClaimLost}, is):
 		return withCode(exitRefused, err)
 	case slices.ContainsFunc([]error{replica.ErrDamaged, dbfile.ErrCorrupt}, is):
 		return withCode(exitBroken, err)
-	case slices.ContainsFunc([]error{sqlite.ErrInvalid, dbfile.ErrNotDatabase, replica.ErrEmpty, replica.ErrFormat, bucket.ErrDenied, bucket.ErrNoBucket}, is):
+	case slices.ContainsFunc([]error{errkind.ErrInvalid, dbfile.ErrNotDatabase, replica.ErrEmpty, replica.ErrFormat, bucket.ErrDenied, bucket.ErrNoBucket}, is):
 		return withCode(exitUsage, err)
 	case is(syscall.ENOSPC):
 		return infraError(fmt.Errorf("%w; free some disk space and try again", err))

@@ -8,13 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // unsealResult is the JSON of `sqlite unseal`.
 type unsealResult struct {
-	Files []sqlite.Unsealed `json:"files"`
+	Files []localfile.Unsealed `json:"files"`
 }
 
 func newSQLiteUnsealCmd(env Env) *cobra.Command {
@@ -31,7 +31,7 @@ What you write to a host's unsealed file is replicated only if that host resumes
   holdfast sqlite unseal storage/`,
 		Args: wantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			files, err := sqlite.Unseal(args[0])
+			files, err := localfile.Unseal(args[0])
 			if err != nil {
 				return sqliteError(err)
 			}

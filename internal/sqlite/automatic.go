@@ -9,8 +9,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -25,7 +31,7 @@ var errCopied = errors.New("the state directory is a copy of the primary's")
 // that replaces a dead primary. It needs Exec and FenceAfter. It returns when ctx ends, when
 // the application exits, or after an error that waiting cannot fix.
 func Run(ctx context.Context, o Options) error {
-	o.automatic, o.follows = true, true
+	o.Automatic, o.follows = true, true
 	return run(ctx, o, func(n *node) error {
 		n.createDirectory()
 		return n.runAutomatic(ctx)
@@ -35,17 +41,17 @@ func Run(ctx context.Context, o Options) error {
 func (n *node) runAutomatic(ctx context.Context) error {
 	var last, told error
 	for wasted, lapses := 0, 0; ; {
-		claims, began := n.claims, time.Now()
+		claims, began := n.Claims, time.Now()
 		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, lapses) })
-		if lapses++; !errors.Is(err, errLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
+		if lapses++; !errors.Is(err, primary.ErrLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
 			lapses = 0
 		} else if time.Since(began) > time.Minute {
 			lapses = 1
 		}
-		if err == nil || ctx.Err() != nil || errors.Is(err, errApplication) || n.dir.stopping {
+		if err == nil || ctx.Err() != nil || errors.Is(err, primary.ErrApplication) || n.Dir.Stopping {
 			return err
 		}
-		if lost := n.disk.writable(); errors.Is(lost, errStateLost) {
+		if lost := n.Disk.Writable(); errors.Is(lost, statedir.ErrLost) {
 			return lost
 		}
 		if err = n.makeWay(ctx, err, last); n.permanent(err) {
@@ -56,9 +62,9 @@ func (n *node) runAutomatic(ctx context.Context) error {
 			n.Log.Warn("no role yet, trying again", "error", cause)
 		}
 		told = cause
-		n.reportWaiting(cause)
+		n.ReportWaiting(cause)
 		pause := roleRetry
-		if wasted++; n.claims == claims || err == nil || time.Since(began) > time.Minute {
+		if wasted++; n.Claims == claims || err == nil || time.Since(began) > time.Minute {
 			wasted = 0
 		} else if wasted > 1 { // a host that claims and fails must let the others try
 			pause = 4 * n.FenceAfter
@@ -71,7 +77,7 @@ func (n *node) runAutomatic(ctx context.Context) error {
 
 // obstacle returns why a host has no role, or nil if it has only met a handover, which the next attempt follows.
 func obstacle(err, last error) error {
-	for _, handover := range []error{errRunning, errChanged, replica.ErrClaimLost} {
+	for _, handover := range []error{host.ErrRunning, host.ErrChanged, replica.ErrClaimLost} {
 		if errors.Is(err, handover) && !errors.Is(last, handover) {
 			return nil
 		}
@@ -83,7 +89,7 @@ func obstacle(err, last error) error {
 // lapses counts the attempts in a row that the bucket was too slow for.
 func (n *node) takeRole(ctx context.Context, lapses int) error {
 	began := time.Now()
-	h, err := n.replica.History(ctx)
+	h, err := n.Replica.History(ctx)
 	if err != nil {
 		return err
 	}
@@ -91,14 +97,14 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 	if err := n.recoverLostCatalog(ctx, h); err != nil {
 		return err
 	}
-	if n.disk.present() && n.dir.Role == roleStandby || !n.disk.present() && h.Current != nil {
+	if n.Disk.Present() && n.Dir.Role == replica.RoleStandby || !n.Disk.Present() && h.Current != nil {
 		return n.follow(ctx)
 	}
 	// After a short outage, a test that hangs would let a standby be first.
 	if took := time.Since(began); n.Stretch && (lapses > 3 || lapses > 0 && took > time.Second) {
 		n.stretchLease(ctx, 3*time.Second+2*took)
 	} else {
-		n.stretched = 0
+		n.Stretched = 0
 	}
 	return n.replicate(ctx)
 }
@@ -107,17 +113,17 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
 	lease := time.Hour
 	for i := 0; i < 2 && lease > n.FenceAfter; i++ {
-		ctx, cancel := context.WithTimeout(ctx, min(limit, 3*requestTimeout))
-		began, err := time.Now(), n.replica.Probe(ctx, fmt.Sprint(n.dir.owner.Node, "-", i))
+		ctx, cancel := context.WithTimeout(ctx, min(limit, 3*replica.RequestTimeout))
+		began, err := time.Now(), n.Replica.Probe(ctx, fmt.Sprint(n.Dir.Owner.Node, "-", i))
 		if err == nil {
-			_, err = n.replica.Numbers(ctx)
+			_, err = n.Replica.Numbers(ctx)
 		}
 		if cancel(); err != nil {
 			return
 		}
 		lease = min(lease, failover.Stretch(time.Since(began)))
 	}
-	if n.stretched = lease; lease > n.FenceAfter {
+	if n.Stretched = lease; lease > n.FenceAfter {
 		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer; consider --peer-address", "fence_after", lease)
 	}
 }
@@ -125,28 +131,28 @@ func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
 // makeWay makes a host whose file cannot be the primary's a standby, and returns any other error unchanged.
 func (n *node) makeWay(ctx context.Context, err, last error) error {
 	is := func(target error) bool { return errors.Is(err, target) }
-	copied := is(errRunning) && errors.Is(last, errRunning) && n.disk.present() // from a primary's disk
+	copied := is(host.ErrRunning) && errors.Is(last, host.ErrRunning) && n.Disk.Present() // from a primary's disk
 	switch {
-	case is(errResigned) && is(errStateLost): // the standbys wait for this host
+	case is(primary.ErrResigned) && is(statedir.ErrLost): // the standbys wait for this host
 		return err
-	case is(errResigned):
-		n.reportWaiting(err)
+	case is(primary.ErrResigned):
+		n.ReportWaiting(err)
 		n.awaitSuccessor(ctx)
 		return nil
-	case is(errSuperseded):
+	case is(host.ErrSuperseded):
 		return n.rejoin(ctx)
 	case is(errEmptyFile): // of a host that lost the race for the first epoch
-	case is(errStale), copied:
-		n.Log.Warn("local file is not the newest state", "hint", rollbackHint)
-	case n.dir.Role == rolePrimary && (is(errForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
+	case is(localfile.ErrStale), copied:
+		n.Log.Warn("local file is not the newest state", "hint", plan.RollbackHint)
+	case n.Dir.Role == replica.RolePrimary && (is(localfile.ErrForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
 		n.Log.Warn("local file is no longer the database", "error", err)
 	default:
 		return err
 	}
-	if err := n.becomeStandby(ctx); err != nil {
+	if err := n.BecomeStandby(ctx); err != nil {
 		return err
 	}
-	if h, err := n.replica.History(ctx); copied && err == nil && h.Current != nil && h.Current.Node == n.dir.Node {
+	if h, err := n.Replica.History(ctx); copied && err == nil && h.Current != nil && h.Current.Node == n.Dir.Node {
 		return errCopied
 	}
 	return nil
@@ -154,7 +160,7 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 
 // canRestore reports whether the bucket has a database to replace a local file with.
 func (n *node) canRestore(ctx context.Context) bool {
-	h, err := n.replica.History(ctx)
+	h, err := n.Replica.History(ctx)
 	return err == nil && h.Current != nil
 }
 
@@ -162,29 +168,17 @@ func (n *node) canRestore(ctx context.Context) bool {
 func (n *node) awaitSuccessor(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*n.FenceAfter)
 	defer cancel()
-	_ = wait.Until(ctx, claimPoll, func() bool {
-		h, err := n.replica.History(ctx)
-		return n.dir.Role == roleStandby || err == nil && h.Newest != nil && h.Newest.Node != n.dir.Node
+	_ = wait.Until(ctx, replica.ClaimPoll, func() bool {
+		h, err := n.Replica.History(ctx)
+		return n.Dir.Role == replica.RoleStandby || err == nil && h.Newest != nil && h.Newest.Node != n.Dir.Node
 	})
 }
 
 func (n *node) permanent(err error) bool {
 	is := func(target error) bool { return errors.Is(err, target) }
-	if is(errRunning) {
+	if is(host.ErrRunning) {
 		return false
 	}
-	return slices.ContainsFunc([]error{ErrRefused, ErrInvalid, errCopied, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
+	return slices.ContainsFunc([]error{errkind.ErrRefused, errkind.ErrInvalid, errCopied, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
 		!n.contacted && (is(bucket.ErrDenied) || is(bucket.ErrNoBucket))
-}
-
-// reportWaiting shows in /health why the host has no role.
-func (n *node) reportWaiting(cause error) {
-	n.reportHealth(func() Health {
-		h := starting()
-		if cause != nil {
-			h.raise(replica.AlarmNoRole, cause)
-			h.FailoverReason = cause.Error()
-		}
-		return h
-	})
 }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// snapshotWait is how long a restore waits for the first snapshot of a running primary.
-const snapshotWait = 2 * time.Minute
 
 // Restored describes a restored file.
 type Restored struct {
@@ -20,7 +20,7 @@ type Restored struct {
 	Bytes   int64     `json:"bytes"`
 	Seconds float64   `json:"seconds"`
 
-	Files []RestoredFile `json:"files,omitempty"` // of a directory
+	Files []localfile.RestoredFile `json:"files,omitempty"` // of a directory
 }
 
 // Restore writes the database as of a time, or its latest state for the zero
@@ -39,21 +39,21 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
-	if err := n.requireVacant(); err != nil {
+	if err := n.RequireVacant(); err != nil {
 		return Restored{}, err
 	}
-	defer n.directory.create()()
-	if n.dir, err = lockStateDir(n.Path); err != nil {
+	defer n.Directory.Create()()
+	if n.Dir, err = statedir.Lock(n.Path); err != nil {
 		return Restored{}, err
 	}
-	defer n.dir.close()
+	defer n.Dir.Close()
 	p, err := n.restorePoint(ctx, at)
 	if err != nil {
 		return Restored{}, err
 	}
-	r := Restored{Path: n.shown, Position: p.Position, Time: p.Time(), Bytes: databaseSize(p)}
-	r.Files, err = n.restoreNew(ctx, p, at)
-	if n.directory != nil {
+	r := Restored{Path: n.Shown, Position: p.Position, Time: p.Time(), Bytes: p.Size()}
+	r.Files, err = n.RestoreNew(ctx, p, at)
+	if n.Directory != nil {
 		r.Bytes = 0
 	}
 	for _, file := range r.Files {
@@ -64,16 +64,16 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 }
 
 func (n *node) restorePoint(ctx context.Context, at time.Time) (replica.Point, error) {
-	for deadline, first := time.Now().Add(snapshotWait), true; ; first = false {
-		h, err := n.replica.History(ctx)
+	for deadline, first := time.Now().Add(standby.SnapshotWait), true; ; first = false {
+		h, err := n.Replica.History(ctx)
 		if err != nil {
 			return replica.Point{}, err
 		}
-		p, err := n.replica.Resolve(ctx, h.Current, at)
+		p, err := n.Replica.Resolve(ctx, h.Current, at)
 		if h.Current == nil || !at.IsZero() || p.Epoch == h.Current.Number || err != nil && !errors.Is(err, replica.ErrEmpty) {
 			return p, err
 		}
-		if beat, _ := n.replica.Heartbeat(ctx, h.Current); !beat.Alive() || time.Now().After(deadline) {
+		if beat, _ := n.Replica.Heartbeat(ctx, h.Current); !beat.Alive() || time.Now().After(deadline) {
 			n.Log.Warn("current epoch has no snapshot, so its commits cannot be restored", "epoch", h.Current.Number, "host", h.Current.Host)
 			return p, err
 		}

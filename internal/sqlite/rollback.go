@@ -5,18 +5,12 @@ import (
 	"errors"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// fencedError means that a claim stopped the primary. That promotion may still fail.
-type fencedError struct {
-	next    *replica.Epoch
-	refusal error
-}
-
-func (f *fencedError) Error() string { return f.refusal.Error() }
-func (f *fencedError) Unwrap() error { return f.refusal }
 
 // outcome is the state of another host's promotion.
 type outcome int
@@ -48,22 +42,22 @@ func judgePromotion(own string, newest, writer *replica.Epoch, beat replica.Hear
 func (n *node) lead(ctx context.Context, start func(context.Context) error) error {
 	err := start(ctx)
 	for {
-		fenced, ok := errors.AsType[*fencedError](err)
+		fenced, ok := errors.AsType[*primary.FencedError](err)
 		if !ok {
 			return err
 		}
 		switch n.awaitPromotion(ctx) {
 		case succeeded:
-			return fenced.refusal
+			return fenced.Refusal
 		case pending:
 			return nil
 		case handedBack:
-			if err := n.becomeStandby(ctx); err != nil {
+			if err := n.BecomeStandby(ctx); err != nil {
 				return err
 			}
 		}
-		n.Log.Warn("promotion failed, resuming as the primary", "epoch", fenced.next.Number, "host", fenced.next.Host)
-		if err = n.replicate(ctx); errors.Is(err, replica.ErrClaimLost) || errors.Is(err, errRunning) {
+		n.Log.Warn("promotion failed, resuming as the primary", "epoch", fenced.Next.Number, "host", fenced.Next.Host)
+		if err = n.replicate(ctx); errors.Is(err, replica.ErrClaimLost) || errors.Is(err, host.ErrRunning) {
 			err = fenced // another attempt has begun
 		}
 	}
@@ -73,20 +67,20 @@ func (n *node) lead(ctx context.Context, start func(context.Context) error) erro
 func (n *node) awaitPromotion(ctx context.Context) outcome {
 	var stamp string
 	var changed time.Time
-	for ; ctx.Err() == nil; wait.Sleep(ctx, claimPoll) {
-		h, err := n.replica.History(ctx)
+	for ; ctx.Err() == nil; wait.Sleep(ctx, replica.ClaimPoll) {
+		h, err := n.Replica.History(ctx)
 		var writer *replica.Epoch
 		var beat replica.Heartbeat
 		if err == nil && h.Current == nil {
 			return failed // the next start says what is wrong
 		}
 		if err == nil {
-			beat, err = n.replica.Heartbeat(ctx, h.Newest)
+			beat, err = n.Replica.Heartbeat(ctx, h.Newest)
 		}
 		if err == nil {
-			writer, _, err = n.replica.LastWriter(ctx, h.Current)
+			writer, _, err = n.Replica.LastWriter(ctx, h.Current)
 		}
-		if n.reportWaiting(err); err != nil {
+		if n.ReportWaiting(err); err != nil {
 			stamp = ""
 			continue
 		}
@@ -96,9 +90,33 @@ func (n *node) awaitPromotion(ctx context.Context) outcome {
 		if beat.State == replica.Starting && writer.Number == h.Newest.Number && writer.Parent != nil {
 			continue // it began to run between the two reads
 		}
-		if o := judgePromotion(n.dir.owner.Instance, h.Newest, writer, beat, time.Since(changed) > beat.Timeout()); o != pending {
+		if o := judgePromotion(n.Dir.Owner.Instance, h.Newest, writer, beat, time.Since(changed) > beat.Timeout()); o != pending {
 			return o
 		}
 	}
 	return pending
+}
+
+// rejoin makes a superseded primary a standby once another host has started an
+// epoch. If that host gave up instead, this one resumes as the primary.
+func (n *node) rejoin(ctx context.Context) error {
+	for {
+		h, err := n.Replica.History(ctx)
+		if err != nil || h.Current == nil {
+			return err
+		}
+		e, _, err := n.gatherEvidence(ctx, h)
+		if err != nil {
+			return err
+		}
+		if plan.Admit(e) == plan.Superseded {
+			return n.BecomeStandby(ctx)
+		}
+		if beat, err := n.Replica.Heartbeat(ctx, h.Newest); err != nil || !beat.Alive() {
+			return err
+		}
+		if !wait.Sleep(ctx, replica.ClaimPoll) {
+			return ctx.Err()
+		}
+	}
 }

@@ -11,11 +11,18 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 )
 
 // In a world with directories, each host has real SQLite files, and runs the shipped code for the catalog,
@@ -25,35 +32,35 @@ import (
 type row struct {
 	file      string
 	at        time.Time
-	run       *lease    // of its application
-	confirmed time.Time // when its primary first counted it as replicated
-	unsynced  bool      // a power cut took it from its disk
-	deleted   bool      // with its database
+	run       *child.Lease // of its application
+	confirmed time.Time    // when its primary first counted it as replicated
+	unsynced  bool         // a power cut took it from its disk
+	deleted   bool         // with its database
 }
 
 // realDisk is the shipped localDisk on a disk that can be full.
 type realDisk struct {
-	localDisk
+	host.LocalDisk
 	b *boot
 }
 
-func (d realDisk) writable() error                     { return simDisk{d.b}.writable() }
-func (d realDisk) checkPrograms(context.Context) error { return nil } // there are none
+func (d realDisk) Writable() error                     { return simDisk{d.b}.Writable() }
+func (d realDisk) CheckPrograms(context.Context) error { return nil } // there are none
 
-func (d realDisk) openWriter(ctx context.Context, p *primary) (writer, error) {
-	_, err := d.localDisk.openWriter(ctx, p)
-	return realWriter{localWriter{p}, d.b}, err
+func (d realDisk) OpenWriter(ctx context.Context, p *primary.Primary) (primary.Writer, error) {
+	w, err := primary.OpenLocalWriter(ctx, p)
+	return realWriter{w, p, d.b, new(atomic.Int32)}, err
 }
 
 // useDirectory gives n the host's files.
 func (b *boot) useDirectory(n *node) (err error) {
-	n.fileOwner, n.Retention = newFileOwner(catalogOf(b.root), bucket.Options{}, n.replica, n.Log), time.Hour
-	n.mayOffload, n.afterStep = func() bool { return false }, b.afterStep
-	n.reportStray = func(path string) { b.change(func() { b.violate("%s takes %s for modified", b.name, path) }) }
-	n.disk = realDisk{localDisk{n}, b}
-	n.directory.create()
-	if n.dir, err = lockStateDir(n.Path); err == nil {
-		n.dir.owner.Host = b.name
+	n.Owner, n.Retention = localfile.NewOwner(layout.CatalogOf(b.root), bucket.Options{}, n.Replica, n.Log), time.Hour
+	n.MayOffload, n.AfterStep = func() bool { return false }, b.afterStep
+	n.ReportStray = func(path string) { b.change(func() { b.violate("%s takes %s for modified", b.name, path) }) }
+	n.Disk = realDisk{host.LocalDisk{Host: n.Host}, b}
+	n.Directory.Create()
+	if n.Dir, err = statedir.Lock(n.Path); err == nil {
+		n.Dir.Owner.Host = b.name
 	}
 	return err
 }
@@ -80,18 +87,18 @@ func (b *boot) writeRowOutside() {
 	})
 }
 
-// spawn requires every row that an earlier primary has counted as replicated.
-func (w realWriter) spawn() (*process, error) {
+// Spawn requires every row that an earlier primary has counted as replicated.
+func (w realWriter) Spawn() (*child.Process, error) {
 	b, present := w.b, rowsIn(w.b.root, false)
 	b.change(func() {
 		for id, r := range b.rows {
 			if !r.confirmed.IsZero() && !r.deleted && !present[id] {
-				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, w.monitor.epoch.Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
+				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, monitorOf(w.p).Epoch.Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
 				break
 			}
 		}
 	})
-	return b.startApplication(w.primary, w.transact)
+	return b.startApplication(w.p, w.transact)
 }
 
 // transact commits a row to one of the databases, which it creates if need be.
@@ -100,22 +107,22 @@ func (w realWriter) transact() {
 	var through time.Time
 	var id int
 	var name string
-	if h := w.currentHealth(); h.Role == rolePrimary && h.ready {
-		through = time.Now().Add(-replica.Seconds(h.Lag) - 2*samplePeriod) // the lag knows of a commit only after a sample
+	if h := w.p.CurrentHealth(); h.Role == replica.RolePrimary && h.Ready {
+		through = time.Now().Add(-replica.Seconds(h.Lag) - 100*time.Millisecond) // the lag knows of a commit only after a sample
 	}
 	b.do(func() {
 		for _, r := range b.rows {
-			if r.confirmed.IsZero() && r.run == w.lease && r.at.Before(through) {
+			if r.confirmed.IsZero() && r.run == w.p.Lease && r.at.Before(through) {
 				r.confirmed = time.Now()
 			}
 		}
 		id, name = len(b.rows), b.databases[b.random.IntN(len(b.databases))]
 	})
 	path := filepath.Join(b.root, name)
-	before := fileSize(path + "-wal")
+	before := layout.FileSize(path + "-wal")
 	statements := "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (?);"
 	if name == "app.db" { // large enough for a base
-		statements += fmt.Sprintf("CREATE TABLE IF NOT EXISTS ballast AS SELECT zeroblob(%d);", minBase)
+		statements += fmt.Sprintf("CREATE TABLE IF NOT EXISTS ballast AS SELECT zeroblob(%d);", 1<<20)
 	}
 	err := query(path, func(db *sql.DB) error {
 		_, err := db.ExecContext(context.Background(), "BEGIN IMMEDIATE;"+statements+"COMMIT", id)
@@ -126,8 +133,8 @@ func (w realWriter) transact() {
 			b.violate("a commit to %s on %s failed: %v", name, b.name, err)
 			return
 		}
-		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.lease})
-		b.lastCommit = walGrowth{b.rows[id], before, fileSize(path + "-wal")}
+		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.p.Lease})
+		b.lastCommit = walGrowth{b.rows[id], before, layout.FileSize(path + "-wal")}
 	})
 }
 
@@ -152,14 +159,14 @@ func rowsIn(root string, kept bool) map[int]bool {
 	defer func() { _ = os.RemoveAll(scratch) }()
 	entries, _ := os.ReadDir(root)
 	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool {
-		return e.IsDir() || strings.HasSuffix(e.Name(), "-shm") || !kept && keptName.MatchString(e.Name())
+		return e.IsDir() || strings.HasSuffix(e.Name(), "-shm") || !kept && layout.KeptName.MatchString(e.Name())
 	})
 	for _, e := range entries {
 		data, _ := os.ReadFile(filepath.Join(root, e.Name()))
 		_ = os.WriteFile(filepath.Join(scratch, e.Name()), data, 0o600)
 	}
 	for _, e := range entries {
-		if path := filepath.Join(scratch, e.Name()); isDatabase(path) {
+		if path := filepath.Join(scratch, e.Name()); layout.IsDatabase(path) {
 			_ = query(path, func(db *sql.DB) error { // a database without the table has no rows
 				var ids string
 				err := db.QueryRowContext(context.Background(), "SELECT group_concat(id, ' ') FROM t").Scan(&ids)
@@ -178,12 +185,12 @@ func rowsIn(root string, kept bool) map[int]bool {
 func (b *boot) saveDisk() string {
 	synctest.Wait()
 	image := fmt.Sprint(b.root, "+")
-	if err := os.CopyFS(image, os.DirFS(b.root)); err != nil && exists(b.root) {
+	if err := os.CopyFS(image, os.DirFS(b.root)); err != nil && layout.Exists(b.root) {
 		panic(err)
 	}
 	b.do(func() {
 		if last := b.lastCommit; last.row != nil && last.before > 0 && b.random.IntN(2) == 0 {
-			if wal := filepath.Join(image, last.row.file+"-wal"); last.after > last.before && fileSize(wal) == last.after {
+			if wal := filepath.Join(image, last.row.file+"-wal"); last.after > last.before && layout.FileSize(wal) == last.after {
 				last.row.unsynced = os.Truncate(wal, last.before) == nil
 			}
 		}
@@ -192,7 +199,7 @@ func (b *boot) saveDisk() string {
 }
 
 // changeDatabases has the application create a database, or delete its newest one if it runs on h. The next fault follows soon.
-func (w *world) changeDatabases(h *host) {
+func (w *world) changeDatabases(h *simHost) {
 	synctest.Wait()
 	w.do(func() {
 		switch last := len(w.databases) - 1; {
@@ -205,7 +212,7 @@ func (w *world) changeDatabases(h *host) {
 			for _, r := range w.rows {
 				r.deleted = r.deleted || r.file == name
 			}
-			_ = removeDatabase(filepath.Join(h.boot.root, name))
+			_ = localfile.RemoveDatabase(filepath.Join(h.boot.root, name))
 		}
 	})
 	time.Sleep(w.upTo(4 * time.Second))
@@ -237,7 +244,7 @@ func (w *world) checkRows() {
 }
 
 // lostRows counts the acknowledged rows that a host lacks. The caller holds w.mu.
-func (w *world) lostRows(h *host) (n int) {
+func (w *world) lostRows(h *simHost) (n int) {
 	if w.scratch == "" {
 		return 0
 	}

@@ -8,13 +8,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // This file carries the shipped plan out on the simulator's abstract files, and has the programs that write outside the application.
 
-// carryOut mirrors the steps of the files' owner.
-func (d simDisk) carryOut(ctx context.Context, r plan.Request) error {
+// CarryOut mirrors the steps of the files' owner.
+func (d simDisk) CarryOut(ctx context.Context, r plan.Request) error {
 	defer d.do(func() { d.writesLocked = false })
 	var file plan.File
 	for d.powered.Err() == nil {
@@ -32,8 +33,8 @@ func (d simDisk) carryOut(ctx context.Context, r plan.Request) error {
 }
 
 func (d simDisk) observe(f *plan.File) {
-	saved := d.node.dir.state
-	f.Role, f.SealAtStart = d.node.role(), saved.SealAtStart
+	saved := d.node.Dir.State
+	f.Role, f.SealAtStart = d.node.Role(), saved.SealAtStart
 	d.do(func() {
 		f.Vouched = saved.Updating || d.end.TXID > 0
 		switch {
@@ -48,7 +49,7 @@ func (d simDisk) observe(f *plan.File) {
 }
 
 func (d simDisk) perform(ctx context.Context, step plan.Step, f *plan.File) error {
-	end, known := d.sealedEnd(ctx)
+	end, known := d.SealedEnd(ctx)
 	switch step {
 	case plan.Distrust:
 		d.change(func() { d.end = replica.Position{} })
@@ -64,7 +65,7 @@ func (d simDisk) perform(ctx context.Context, step plan.Step, f *plan.File) erro
 	case plan.Unseal:
 		d.change(func() { d.sealed = false })
 	case plan.Assess:
-		included, err := d.node.replica.Includes(ctx, end)
+		included, err := d.node.Replica.Includes(ctx, end)
 		d.do(func() {
 			switch {
 			case known && included:
@@ -80,23 +81,23 @@ func (d simDisk) perform(ctx context.Context, step plan.Step, f *plan.File) erro
 		f.Kept = true
 		d.change(func() { d.kept = append(d.kept, d.db) })
 	case plan.Continue:
-		return d.node.dir.save(state{Role: roleStandby, Database: d.db.marker.Database, Position: end})
+		return d.node.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: d.db.marker.Database, Position: end})
 	case plan.Discard:
-		return d.node.dir.save(state{Role: roleStandby, Updating: true})
+		return d.node.Dir.Save(statedir.State{Role: replica.RoleStandby, Updating: true})
 	default:
 		return fmt.Errorf("the simulated file has no step %q", step)
 	}
 	return nil
 }
 
-func (d simDisk) sealedEnd(context.Context) (end replica.Position, known bool) {
+func (d simDisk) SealedEnd(context.Context) (end replica.Position, known bool) {
 	d.do(func() { end, known = d.end, d.sealed && d.end.TXID > 0 })
 	return end, known
 }
 
 // crashPoint asks the test to cut a host's power while that host waits between two steps.
 type crashPoint struct {
-	host *host
+	host *simHost
 	step plan.Step
 	done chan struct{}
 }
@@ -108,7 +109,7 @@ func (b *boot) afterStep(step plan.Step) {
 		due = b.stepsToCrash == 0
 	})
 	if due {
-		point := crashPoint{b.host, step, make(chan struct{})}
+		point := crashPoint{b.simHost, step, make(chan struct{})}
 		b.crashes <- point
 		<-point.done
 	}
@@ -126,7 +127,7 @@ func (b *boot) writeOutside() {
 		case b.sealed && !b.brokenSeals:
 			b.refused++
 		default:
-			if b.state.Role == roleStandby {
+			if b.state.Role == replica.RoleStandby {
 				b.violate("the standby %s accepts a commit", b.name)
 			}
 			b.commit()
@@ -143,7 +144,7 @@ func (b *boot) runCron() {
 }
 
 // openConsole starts a program that keeps the file open, and commits now and then until the next power cut.
-func (h *host) openConsole(pause time.Duration) {
+func (h *simHost) openConsole(pause time.Duration) {
 	var b *boot
 	h.do(func() { b, h.boot.console = h.boot, true })
 	h.running.Go(func() {

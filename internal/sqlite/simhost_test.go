@@ -17,9 +17,20 @@ import (
 	"github.com/superfly/ltx"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -51,7 +62,7 @@ type image struct {
 
 // files is a host's disk.
 type files struct {
-	state    state
+	state    statedir.State
 	exists   bool
 	db       image
 	wal      dbfile.WALPosition
@@ -67,16 +78,16 @@ type files struct {
 
 // boot is a host from power on to power off. Its fields are guarded by world.mu.
 type boot struct {
-	*host
+	*simHost
 	files
 	powered context.Context
 	cut     func()
 
 	node      *node
 	listening bool
-	monitor   *monitor
-	terminate func() // SIGTERM
-	app       *lease // nil while no application runs
+	monitor   *primary.Monitor
+	terminate func()       // SIGTERM
+	app       *child.Lease // nil while no application runs
 	killed    time.Time
 
 	lastCommit   walGrowth
@@ -87,8 +98,8 @@ type boot struct {
 }
 
 // powerOn runs `holdfast sqlite run` under a service manager that restarts it.
-func (h *host) powerOn() {
-	b := &boot{host: h}
+func (h *simHost) powerOn() {
+	b := &boot{simHost: h}
 	b.powered, b.cut = context.WithCancel(h.ctx)
 	var owner replica.Owner
 	h.do(func() {
@@ -107,38 +118,38 @@ func (h *host) powerOn() {
 }
 
 func (b *boot) run(owner replica.Owner) {
-	nowhere, _ := os.Open(os.DevNull)
-	defer nowhere.Close()
-	n := &node{disk: simDisk{b}, clock: b.clock, promotions: make(chan promotionRequest)}
-	n.Settings = Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Exec: "application", automatic: true}
-	n.fileOwner = newFileOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
-	if n.Stretch, n.askPeer = true, b.askPeer; b.promises {
+	n := &node{Host: &host.Host{Disk: simDisk{b}, Clock: b.clock, AskPeer: b.askPeer}, promotions: make(chan standby.Request)}
+	n.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Automatic: true}
+	n.Owner = localfile.NewOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
+	if b.promises {
 		n.PeerAddress, n.Token = b.name, "token"
 	}
-	n.dir = &stateDir{handle: nowhere, owner: owner, write: func(data []byte) error {
-		var saved state
+	var last statedir.State
+	b.do(func() { last = b.state })
+	n.Dir, _ = statedir.NewVirtual(owner, last, func(data []byte) error {
+		var saved statedir.State
 		err := json.Unmarshal(data, &saved)
 		b.change(func() { b.state = saved })
 		return cmp.Or(err, b.powered.Err())
-	}}
-	b.do(func() { n.dir.state = b.state })
+	})
+	defer n.Dir.Handle.Close()
 	if b.root != "" {
 		if err := b.useDirectory(n); err != nil {
 			panic(err)
 		}
-		defer n.dir.close()
-		defer n.stampAtExit()
+		defer n.Dir.Close()
+		defer n.StampAtExit()
 	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
-	n.observer = failover.NewObserver(n.replica, b.clock, n.identity(), n.FenceAfter)
-	n.reportHealth(starting)
+	n.Observer = failover.NewObserver(n.Replica, b.clock, n.Identity(), n.FenceAfter)
+	n.ReportHealth(health.Starting)
 	b.do(func() { b.node, b.terminate, b.listening = n, terminate, true })
 	defer b.do(func() { b.listening = false })
-	n.sealAtStart(ctx)
+	n.SealAtStart(ctx)
 	b.do(func() { b.booted = true })
-	defer background(ctx, n.watchPrimary)()
-	defer background(ctx, n.sendReports)()
+	defer routine.Background(ctx, n.WatchPrimary)()
+	defer routine.Background(ctx, n.SendReports)()
 	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
 		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
 	}
@@ -153,7 +164,7 @@ func (b *boot) logger() *slog.Logger {
 }
 
 // powerOff may lose the commits since the last fsync.
-func (h *host) powerOff() {
+func (h *simHost) powerOff() {
 	var saved string
 	if h.scratch != "" {
 		saved = h.boot.saveDisk()
@@ -185,13 +196,11 @@ func (b *boot) writing() bool {
 	if b.app == nil || !b.killed.IsZero() && !time.Now().Before(b.killed) {
 		return false
 	}
-	b.app.mu.Lock()
-	defer b.app.mu.Unlock()
-	return b.clock() < b.app.until+killTime
+	return b.clock() < b.app.KillAt()+killTime
 }
 
 func (b *boot) download(ctx context.Context, p replica.Position) (content image, err error) {
-	err = b.node.replica.Download(ctx, b.node.replica.Increment(p).Key, func(body io.Reader) error {
+	err = b.node.Replica.Download(ctx, b.node.Replica.Increment(p).Key, func(body io.Reader) error {
 		data, err := io.ReadAll(body)
 		b.do(func() { content = b.uploads[binary.BigEndian.Uint32(data[ltx.HeaderSize:])] })
 		return err
@@ -201,11 +210,11 @@ func (b *boot) download(ctx context.Context, p replica.Position) (content image,
 
 type simDisk struct{ *boot }
 
-func (d simDisk) checkPrograms(context.Context) error { return nil }
-func (d simDisk) moveAside() error                    { return nil }
-func (d simDisk) openCopy(func()) standbyCopy         { return simCopy{d.boot, d.node} }
+func (d simDisk) CheckPrograms(context.Context) error { return nil }
+func (d simDisk) MoveAside() error                    { return nil }
+func (d simDisk) OpenCopy(func()) host.StandbyCopy    { return simCopy{d.boot, d.node} }
 
-func (d simDisk) writable() (err error) {
+func (d simDisk) Writable() (err error) {
 	d.do(func() {
 		if d.full {
 			err = syscall.ENOSPC
@@ -214,29 +223,29 @@ func (d simDisk) writable() (err error) {
 	return err
 }
 
-func (d simDisk) present() (exists bool) {
+func (d simDisk) Present() (exists bool) {
 	d.do(func() { exists = d.exists })
 	return exists
 }
 
-func (d simDisk) inspect(_ context.Context, e *evidence) error {
+func (d simDisk) Inspect(_ context.Context, e *plan.Evidence) error {
 	d.change(func() {
-		d.exists, e.marker, e.empty, e.wal, e.sealed = true, d.db.marker, d.db.head == nil, d.wal, d.sealed
+		d.exists, e.Marker, e.Empty, e.WAL, e.Sealed = true, d.db.marker, d.db.head == nil, d.wal, d.sealed
 	})
 	return d.powered.Err()
 }
 
-func (d simDisk) requireEqual(ctx context.Context, p replica.Point) error {
+func (d simDisk) RequireEqual(ctx context.Context, p replica.Point) error {
 	want, err := d.download(ctx, p.Position)
 	d.do(func() {
 		if p.TXID == 0 || err == nil && want != d.db {
-			err = refuse("the file differs from the replica")
+			err = errkind.Refuse("the file differs from the replica")
 		}
 	})
 	return err
 }
 
-func (d simDisk) openWriter(_ context.Context, p *primary) (writer, error) {
+func (d simDisk) OpenWriter(_ context.Context, p *primary.Primary) (primary.Writer, error) {
 	return simWriter{d.boot, p}, d.powered.Err()
 }
 
@@ -245,35 +254,35 @@ type simCopy struct {
 	s *node
 }
 
-func (c simCopy) usable() bool {
-	return simDisk{c.boot}.present() && c.s.dir.Role == roleStandby && !c.s.dir.discarded()
+func (c simCopy) Usable() bool {
+	return simDisk{c.boot}.Present() && c.s.Dir.Role == replica.RoleStandby && !c.s.Dir.Discarded()
 }
-func (c simCopy) checkFile(context.Context, bool) error { return c.powered.Err() }
-func (c simCopy) canLead(context.Context) error         { return nil }
-func (c simCopy) lastVerified() time.Time               { return time.Time{} }
-func (c simCopy) checkReaders() error                   { return nil }
-func (c simCopy) hold() error                           { return nil }
-func (c simCopy) release()                              {}
-func (c simCopy) close()                                {}
+func (c simCopy) CheckFile(context.Context, bool) error { return c.powered.Err() }
+func (c simCopy) CanLead(context.Context) error         { return nil }
+func (c simCopy) LastVerified() time.Time               { return time.Time{} }
+func (c simCopy) CheckReaders() error                   { return nil }
+func (c simCopy) Hold() error                           { return nil }
+func (c simCopy) Release()                              {}
+func (c simCopy) Close()                                {}
 
-func (c simCopy) enter(epoch uint64) error {
-	next := c.s.dir.state
+func (c simCopy) Enter(epoch uint64) error {
+	next := c.s.Dir.State
 	next.Position.Epoch = epoch
-	return c.s.dir.save(next)
+	return c.s.Dir.Save(next)
 }
 
-// bases has half of the promotions build on the bucket's files.
-func (c simCopy) bases(at replica.Position) map[string]*base {
+// Bases has half of the promotions build on the bucket's files.
+func (c simCopy) Bases(at replica.Position) map[string]*localfile.Base {
 	if !c.alwaysBases && c.upTo(1) == 0 {
 		return nil
 	}
-	return map[string]*base{"": {Base: replica.Base{Position: at}}}
+	return map[string]*localfile.Base{"": {Base: replica.Base{Position: at}}}
 }
 
-func (c simCopy) advance(ctx context.Context, limit uint64) error {
-	for next := c.s.dir.Position; next.TXID < limit; {
+func (c simCopy) Advance(ctx context.Context, limit uint64) error {
+	for next := c.s.Dir.Position; next.TXID < limit; {
 		next.TXID++
-		if err := c.update(ctx, c.s.dir.Database, next); errors.Is(err, bucket.ErrNotFound) {
+		if err := c.update(ctx, c.s.Dir.Database, next); errors.Is(err, bucket.ErrNotFound) {
 			break
 		} else if err != nil {
 			return err
@@ -282,7 +291,7 @@ func (c simCopy) advance(ctx context.Context, limit uint64) error {
 	return nil
 }
 
-func (c simCopy) restore(ctx context.Context, database string, p replica.Point) error {
+func (c simCopy) Restore(ctx context.Context, database string, p replica.Point) error {
 	var takes time.Duration
 	c.do(func() { c.restores, takes = c.restores+1, c.restoreTime })
 	if !wait.Sleep(ctx, takes) {
@@ -303,34 +312,37 @@ func (c simCopy) update(ctx context.Context, database string, at replica.Positio
 		c.exists, c.sealed, c.db, c.wal, c.unsynced = true, true, content, dbfile.WALPosition{}, 0
 		c.staged, c.end = replica.Position{}, replica.Position{}
 	})
-	return c.s.dir.save(state{Role: roleStandby, Database: database, Position: at})
+	return c.s.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: database, Position: at})
+}
+
+func monitorOf(p *primary.Primary) *primary.Monitor {
+	m, _ := p.Current()
+	return m
 }
 
 type simWriter struct {
 	*boot
-	p *primary
+	p *primary.Primary
 }
 
-func (w simWriter) check(*monitor) error   { return simDisk{w.boot}.writable() }
-func (w simWriter) inPlace() error         { return nil }
-func (w simWriter) startLitestream() error { w.p.litestream = newSimProcess(func() {}); return nil }
+func (w simWriter) Check(*primary.Monitor) error { return simDisk{w.boot}.Writable() }
+func (w simWriter) InPlace() error               { return nil }
+func (w simWriter) StartLitestream() (*child.Process, error) {
+	return child.NewProcess(-1, func() {}), nil
+}
 
-func (simWriter) syncLitestream(context.Context, bool) (uint64, error) { return 0, errNoLitestream } // replicate uploads by itself
+func (simWriter) SyncLitestream(context.Context, bool) (uint64, error) {
+	return 0, litestream.ErrNoAnswer
+} // replicate uploads by itself
 
-func (simWriter) checkpointedRevision() int64 { return 0 }
+func (simWriter) CheckpointedRevision() int64 { return 0 }
 
-func (w simWriter) hasOtherWriter() (console bool) {
+func (w simWriter) HasOtherWriter() (console bool) {
 	w.do(func() { console = w.console })
 	return console
 }
 
-func newSimProcess(kill func()) *process {
-	p := &process{exited: make(chan struct{}), extend: func(time.Duration) {}}
-	p.end = func(context.Context, time.Duration) { kill(); close(p.exited) }
-	return p
-}
-
-func (w simWriter) prepareWrites() error {
+func (w simWriter) PrepareWrites() error {
 	w.change(func() {
 		w.exists = true
 		if w.wal.Salt == 0 {
@@ -340,9 +352,9 @@ func (w simWriter) prepareWrites() error {
 	return w.powered.Err()
 }
 
-// close checkpoints, as the last connection does, if everything is uploaded.
-func (w simWriter) close() {
-	if w.hasOtherWriter() { // which may commit meanwhile
+// Close checkpoints, as the last connection does, if everything is uploaded.
+func (w simWriter) Close() {
+	if w.HasOtherWriter() { // which may commit meanwhile
 		time.Sleep(100 * time.Millisecond)
 	}
 	w.change(func() {
@@ -362,7 +374,7 @@ func (w simWriter) mark(e *replica.Epoch) {
 	})
 }
 
-func (w simWriter) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
+func (w simWriter) PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
 	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
 	if beforeResume(); continuous {
 		w.mark(e)
@@ -370,7 +382,7 @@ func (w simWriter) pinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (c
 	return continuous
 }
 
-func (w simWriter) prepareEpoch(e *replica.Epoch, txid uint64) error {
+func (w simWriter) PrepareEpoch(e *replica.Epoch, txid uint64) error {
 	if txid == 0 {
 		w.mark(e)
 		w.change(func() { w.staged, w.stagedAt = replica.Position{Epoch: e.Number}, dbfile.WALPosition{} })
@@ -378,7 +390,7 @@ func (w simWriter) prepareEpoch(e *replica.Epoch, txid uint64) error {
 	return w.powered.Err()
 }
 
-func (w simWriter) stageFirst(e *replica.Epoch, b *base) (increment []byte, _ error) {
+func (w simWriter) StageFirst(e *replica.Epoch, b *localfile.Base) (increment []byte, _ error) {
 	w.do(func() {
 		w.staged.TXID = b.TXID
 		increment = w.stage(b.TXID).data
@@ -386,38 +398,36 @@ func (w simWriter) stageFirst(e *replica.Epoch, b *base) (increment []byte, _ er
 	return increment, nil
 }
 
-func (w simWriter) heartbeat(m *monitor) replica.Heartbeat {
-	beat := replica.Heartbeat{Supervised: true, Period: m.timing.heartbeat.Seconds(), Poll: m.timing.poll.Seconds()}
-	m.update(func() { beat.State, beat.TXID, beat.Probation = m.state, m.txid, m.probation })
+func (w simWriter) Heartbeat(m *primary.Monitor) replica.Heartbeat {
+	beat := m.BasicHeartbeat()
 	w.do(func() { beat.Revision = w.db.marker.Revision })
 	return beat
 }
 
-// replicate uploads the file once per interval. As with Litestream, a file that was prepared is sent until it arrives.
-func (w simWriter) replicate(ctx context.Context, m *monitor) {
+// Replicate uploads the file once per interval. As with Litestream, a file that was prepared is sent until it arrives.
+func (w simWriter) Replicate(ctx context.Context, m *primary.Monitor) {
 	w.do(func() { w.monitor = m })
-	sampling := background(ctx, func(ctx context.Context) { every(ctx, 200*time.Millisecond, w.p.lease.check) })
+	sampling := routine.Background(ctx, func(ctx context.Context) { routine.Every(ctx, 200*time.Millisecond, w.p.Lease.Check) })
 	defer sampling()
-	for pause := time.Duration(0); m.uploadNow.await(ctx, pause) && w.powered.Err() == nil; pause = simInterval {
-		if m.storeLink(ctx) != nil {
+	for pause := time.Duration(0); m.UploadNow.Await(ctx, pause) && w.powered.Err() == nil; pause = simInterval {
+		if m.StoreLink(ctx) != nil {
 			continue
 		}
-		m.update(func() { m.txid, m.audited = max(m.txid, m.uploaded), true })
+		m.Confirm(0)
 		var upload stagedUpload
-		w.do(func() { upload = w.stage(m.position()) })
+		w.do(func() { upload = w.stage(m.Position()) })
 		if upload.data == nil {
 			continue
 		}
-		request, cancel := context.WithTimeout(ctx, requestTimeout)
+		request, cancel := context.WithTimeout(ctx, replica.RequestTimeout)
 		err := w.request(request, true, func() {
-			w.store(w.p.replica.Increment(upload.at).Key, upload.data)
-			if !w.p.leaving.Load() && w.monitor == m { // otherwise the next epoch's parent may be fixed already
+			w.store(w.p.Replica.Increment(upload.at).Key, upload.data)
+			if _, leaving := w.p.Current(); !leaving && w.monitor == m { // otherwise the next epoch's parent may be fixed already
 				w.countReplicated(upload.head)
 			}
 		})
 		cancel()
-		var counted bool
-		if m.update(func() { counted = err == nil && m.advance(upload.at.TXID) }); counted {
+		if err == nil && m.Confirm(upload.at.TXID) {
 			w.do(func() { w.countReplicated(upload.head) })
 		}
 	}
@@ -425,7 +435,7 @@ func (w simWriter) replicate(ctx context.Context, m *monitor) {
 
 // countReplicated requires a running application's commit of every later primary. The caller holds world.mu.
 func (w simWriter) countReplicated(c *commit) {
-	if w.writing() && w.app == w.p.lease && !w.replicated.includes(c) {
+	if w.writing() && w.app == w.p.Lease && !w.replicated.includes(c) {
 		w.replicated = c
 	}
 }
@@ -455,27 +465,27 @@ func (b *boot) stage(uploaded uint64) stagedUpload {
 	return b.pending
 }
 
-func (w simWriter) flush(patience time.Duration) error {
-	w.mark(w.p.monitor.epoch)
+func (w simWriter) Flush(patience time.Duration) error {
+	w.mark(monitorOf(w.p).Epoch)
 	return w.awaitUpload(patience)
 }
 
-func (w simWriter) flushLocked(patience time.Duration) error {
+func (w simWriter) FlushLocked(patience time.Duration) error {
 	w.do(func() { w.writesLocked = true })
 	return w.awaitUpload(patience)
 }
 
 // awaitUpload waits for the commits so far.
 func (w simWriter) awaitUpload(patience time.Duration) error {
-	m := w.p.monitor
+	m := monitorOf(w.p)
 	var wal dbfile.WALPosition
 	w.do(func() { wal = w.wal })
 	for began := time.Now(); time.Since(began) < patience; {
 		var done bool
-		if w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.position() }); done {
+		if w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.Position() }); done {
 			return nil
 		}
-		if m.uploadNow.send(); !wait.Sleep(w.powered, 100*time.Millisecond) {
+		if m.UploadNow.Send(); !wait.Sleep(w.powered, 100*time.Millisecond) {
 			break
 		}
 	}
@@ -489,25 +499,25 @@ func (b *boot) commit() {
 	b.wal.Frames++
 }
 
-// spawn checks that the file has every replicated commit.
-func (w simWriter) spawn() (*process, error) {
+// Spawn checks that the file has every replicated commit.
+func (w simWriter) Spawn() (*child.Process, error) {
 	w.change(func() {
 		if !w.db.head.includes(w.replicated) {
-			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, w.p.monitor.epoch.Number, w.replicated.number)
+			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, monitorOf(w.p).Epoch.Number, w.replicated.number)
 		}
 	})
 	return w.startApplication(w.p, func() { w.do(w.commit) })
 }
 
 // startApplication checks that no other application runs, and then calls transact at its pace.
-func (b *boot) startApplication(p *primary, transact func()) (*process, error) {
+func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Process, error) {
 	b.change(func() {
 		for _, other := range b.hosts {
 			if other.boot.writing() {
 				b.violate("%s starts its application while that of %s writes", b.name, other.name)
 			}
 		}
-		epoch := p.monitor.epoch.Number
+		epoch := monitorOf(p).Epoch.Number
 		var previous uint64
 		if n := len(b.starts); n > 0 {
 			previous = b.starts[n-1].epoch
@@ -515,20 +525,20 @@ func (b *boot) startApplication(p *primary, transact func()) (*process, error) {
 		if epoch < previous {
 			b.violate("epoch %d runs after epoch %d", epoch, previous)
 		}
-		if p.lease.until == 0 {
+		if p.Lease.KillAt() == 0 {
 			b.violate("%s starts its application without a lease", b.name)
 		}
-		b.app, b.killed, b.starts = p.lease, time.Time{}, append(b.starts, start{b.host, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
+		b.app, b.killed, b.starts = p.Lease, time.Time{}, append(b.starts, start{b.simHost, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
 	})
 	b.running.Go(func() {
 		for running, full := true, false; running && wait.Sleep(b.powered, commitEvery); {
-			if b.do(func() { running, full = b.app == p.lease && b.writing(), b.full }); running && !full {
+			if b.do(func() { running, full = b.app == p.Lease && b.writing(), b.full }); running && !full {
 				transact()
 			}
 		}
 	})
 	// A frozen holdfast kills nothing until it wakes.
-	return newSimProcess(func() {
+	return child.NewProcess(0, func() {
 		b.do(func() {
 			if b.killed = time.Now(); b.frozen.After(b.killed) {
 				b.killed = b.frozen

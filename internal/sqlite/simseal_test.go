@@ -17,7 +17,7 @@ func TestPlannedChangesLoseNothingInADirectory(t *testing.T) {
 }
 
 func plannedChanges(t *testing.T, seeds uint64, s setup) {
-	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		for range 4 {
 			if s.directory {
 				w.changeDatabases(primary)
@@ -56,7 +56,7 @@ func TestLossWithoutTheSealIsCaught(t *testing.T) {
 }
 
 func TestDeploysWithAnOpenConsole(t *testing.T) {
-	each(t, seeds(12, 300), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(12, 300), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		primary.openConsole([]time.Duration{20 * time.Second, 200 * time.Millisecond}[seed/2%2])
 		time.Sleep(w.upTo(2 * time.Second))
 		primary.restart()
@@ -72,7 +72,7 @@ func TestDeploysWithAnOpenConsole(t *testing.T) {
 
 // A primary that finds its standbys stopped stays writable, so none of them may then be first.
 func TestRestartOfEveryHostLosesNothing(t *testing.T) {
-	eachWith(t, seeds(12, 300), setup{cron: true}, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(12, 300), setup{cron: true}, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		for _, h := range w.hosts {
 			if h != primary {
 				h.restart()
@@ -88,7 +88,7 @@ func TestRestartOfEveryHostLosesNothing(t *testing.T) {
 }
 
 func TestHandoversDownloadNothing(t *testing.T) {
-	eachWith(t, seeds(4, 100), setup{cron: true, alwaysBases: true}, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(4, 100), setup{cron: true, alwaysBases: true}, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		w.do(func() { w.restores = 0 })
 		for range 4 {
 			primary.restart()
@@ -96,7 +96,7 @@ func TestHandoversDownloadNothing(t *testing.T) {
 			primary = w.only(t, seed)
 		}
 		w.do(func() {
-			kept := slices.ContainsFunc(w.hosts, func(h *host) bool { return len(h.boot.kept) > 0 })
+			kept := slices.ContainsFunc(w.hosts, func(h *simHost) bool { return len(h.boot.kept) > 0 })
 			if w.restores > 0 || kept {
 				t.Errorf("seed %d: %d restores; a file was kept: %t", seed, w.restores, kept)
 			}
@@ -107,9 +107,9 @@ func TestHandoversDownloadNothing(t *testing.T) {
 // One host loses power after the first step of the plan, in the next run after the second one, and so on until a run has no more.
 // Every acknowledged commit must stay in some file, and every host must end with the primary's data.
 func TestPowerCutAfterEachStep(t *testing.T) {
-	changes := map[string]func(primary *host){
-		"deploy": (*host).restart,
-		"failover": func(primary *host) {
+	changes := map[string]func(primary *simHost){
+		"deploy": (*simHost).restart,
+		"failover": func(primary *simHost) {
 			route(faults[0], primary)
 			time.AfterFunc(12*time.Second, func() { route(healthy, primary) })
 		},
@@ -134,7 +134,7 @@ func TestPowerCutAfterEachStep(t *testing.T) {
 }
 
 // crashAtStep returns the step after which the power was cut, or plan.Done if there were fewer.
-func crashAtStep(t *testing.T, s setup, number int, change func(primary *host)) (step plan.Step) {
+func crashAtStep(t *testing.T, s setup, number int, change func(primary *simHost)) (step plan.Step) {
 	seed := uint64(number)
 	bubble(t, seed, func(t *testing.T) {
 		w := simulate(t, seed, 2, s)
@@ -160,7 +160,7 @@ func crashAtStep(t *testing.T, s setup, number int, change func(primary *host)) 
 
 // The standby cannot finish its restore, and must still notice that the primary has died.
 func TestBusyStandbyWatchesThePrimary(t *testing.T) {
-	each(t, 2, func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, 2, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		w.do(func() { w.restoreTime = time.Minute })
 		newcomer := w.addHost(false)
 		time.Sleep(5 * time.Second)
@@ -172,7 +172,7 @@ func TestBusyStandbyWatchesThePrimary(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		var n *node
 		w.do(func() { n = newcomer.boot.node })
-		if h := n.currentHealth(); !h.has(replica.AlarmNoPrimary) || h.ready {
+		if h := n.CurrentHealth(); !h.Has(replica.AlarmNoPrimary) || h.Ready {
 			t.Errorf("seed %d: %+v", seed, h)
 		}
 	})

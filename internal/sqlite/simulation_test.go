@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -42,11 +43,11 @@ func bubble(t *testing.T, seed uint64, f func(*testing.T)) {
 }
 
 // each runs a scenario in a world whose primary has been running for a while.
-func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
+func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, primary *simHost)) {
 	eachWith(t, seeds, setup{}, scenario)
 }
 
-func eachWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, primary *host)) {
+func eachWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, primary *simHost)) {
 	for seed := range seeds {
 		bubble(t, seed, func(t *testing.T) {
 			w := simulate(t, seed, 2+int(seed%2), s)
@@ -66,7 +67,7 @@ func (w *world) requireSound(t *testing.T, seed uint64) {
 	})
 }
 
-func (w *world) only(t *testing.T, seed uint64) *host {
+func (w *world) only(t *testing.T, seed uint64) *simHost {
 	t.Helper()
 	writers := w.writers()
 	if len(writers) != 1 {
@@ -106,7 +107,7 @@ func (w *world) checkCommits() {
 }
 
 // lost counts the acknowledged commits that the primary lacks.
-func (w *world) lost(primary *host) (n int) {
+func (w *world) lost(primary *simHost) (n int) {
 	w.do(func() {
 		n = len(w.commits) + w.lostRows(primary)
 		for c := primary.boot.db.head; c != nil; c = c.parent {
@@ -117,32 +118,31 @@ func (w *world) lost(primary *host) (n int) {
 }
 
 // promote asks h for a promotion, as `holdfast sqlite promote` does. Only a standby answers.
-func (h *host) promote(planned bool) promotionReply {
+func (h *simHost) promote(planned bool) standby.Reply {
 	var n *node
 	h.do(func() { n = h.boot.node })
-	request := promotionRequest{Planned: planned, reply: make(chan promotionReply, 1)}
+	request := standby.Request{Planned: planned, Reply: make(chan standby.Reply, 1)}
 	if n == nil {
-		return promotionReply{Error: "not running"}
+		return standby.Reply{Error: "not running"}
 	}
 	select {
 	case n.promotions <- request:
-		return <-request.reply
+		return <-request.Reply
 	case <-time.After(2 * time.Second):
-		return promotionReply{Error: "not a standby"}
+		return standby.Reply{Error: "not a standby"}
 	}
 }
 
 // damageReplica makes a primary move to a new epoch while its application runs.
-func (h *host) damageReplica() {
+func (h *simHost) damageReplica() {
 	h.do(func() {
 		if m := h.boot.monitor; m != nil {
-			m.update(func() { m.damage = replica.ErrDamaged })
-			m.damaged.send()
+			m.ReportDamage(replica.ErrDamaged)
 		}
 	})
 }
 
-func (h *host) restart() {
+func (h *simHost) restart() {
 	h.do(func() {
 		if h.boot.terminate != nil {
 			h.boot.terminate()
@@ -150,7 +150,7 @@ func (h *host) restart() {
 	})
 }
 
-func route(n network, hosts ...*host) {
+func route(n network, hosts ...*simHost) {
 	for _, h := range hosts {
 		h.do(func() { h.network = n })
 	}
@@ -171,7 +171,7 @@ func (w *world) heal() {
 
 func randomFaults(t *testing.T, seeds uint64, s setup) {
 	failovers, promises := 0, s.promises
-	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *host) {
+	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
 		for range 20 {
 			victim := w.hosts[pick(len(w.hosts))]
@@ -226,7 +226,7 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 
 func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
 	var worst time.Duration
-	each(t, seeds(8, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(8, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		primary.powerOff()
 		cut := time.Now()
 		time.Sleep(10 * time.Second)
@@ -242,7 +242,7 @@ func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
 // The primary sends them for one more lease. Then come the delay, a lease of silence, and the handover.
 func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
 	var worst, worstSinceCut time.Duration
-	each(t, seeds(5, 200), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(5, 200), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		fault, cut := faults[seed%5], time.Now()
 		route(fault, primary)
 		time.Sleep(fault.late + 20*time.Second)
@@ -265,7 +265,7 @@ func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
 
 // Only the former primary has the commits that an outage kept from the bucket.
 func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
-	each(t, seeds(10, 400), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(10, 400), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5]}[seed%5], w.hosts...)
 		length := w.upTo([]time.Duration{8 * time.Second, 40 * time.Second}[seed/5%2])
 		time.Sleep(length)
@@ -280,14 +280,14 @@ func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
 }
 
 func TestRestartDuringItsHandoverRaisesNoAlarm(t *testing.T) {
-	each(t, seeds(12, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(12, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route(network{latency: w.upTo(150 * time.Millisecond)}, w.hosts...)
 		primary.restart()
 		for range 200 {
 			time.Sleep(50 * time.Millisecond)
 			var n *node
 			w.do(func() { n = primary.boot.node })
-			if h := n.currentHealth(); h.has(replica.AlarmNoRole) {
+			if h := n.CurrentHealth(); h.Has(replica.AlarmNoRole) {
 				t.Fatalf("seed %d: %v", seed, h.Alarms)
 			}
 		}
@@ -332,10 +332,10 @@ func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
 
 // The primary's file may have lost commits that the bucket has, and a promotion may be under way.
 func TestHostsReturnFromAShortPowerCut(t *testing.T) {
-	each(t, seeds(8, 400), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(8, 400), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		victims := w.hosts
 		if seed%4 == 3 {
-			victims = []*host{primary}
+			victims = []*simHost{primary}
 		}
 		for _, h := range victims {
 			h.powerOff()
@@ -352,7 +352,7 @@ func TestHostsReturnFromAShortPowerCut(t *testing.T) {
 // Epochs that build on earlier ones stay restorable, whenever their copies are interrupted and whatever is pruned.
 func TestHandoversKeepTheHistory(t *testing.T) {
 	continued := 0
-	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		var r *replica.Replica
 		for range 6 {
 			primary.restart()
@@ -399,7 +399,7 @@ func keptEpochs(t *testing.T, r *replica.Replica, e *replica.Epoch) (kept []*rep
 }
 
 func TestSlowBucketKeepsThePrimary(t *testing.T) {
-	each(t, 2, func(t *testing.T, seed uint64, w *world, _ *host) {
+	each(t, 2, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		route(network{latency: 900 * time.Millisecond}, w.hosts...)
 		time.Sleep(time.Minute)
 		if w.only(t, seed); len(w.history()) != 1 {
@@ -410,7 +410,7 @@ func TestSlowBucketKeepsThePrimary(t *testing.T) {
 
 // The default lease cannot be renewed at all here, so the primary lengthens it after one restart.
 func TestVerySlowBucketStretchesTheLease(t *testing.T) {
-	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *host) {
+	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		route(network{latency: time.Duration(1500+seed%4*500) * time.Millisecond}, w.hosts...)
 		time.Sleep(4 * time.Minute)
 		starts := len(w.history())
@@ -422,7 +422,7 @@ func TestVerySlowBucketStretchesTheLease(t *testing.T) {
 }
 
 func TestShortPausesOfTheBucketKeepThePrimary(t *testing.T) {
-	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *host) {
+	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		for range 5 {
 			route(network{hang: true}, w.hosts...)
 			time.Sleep(2200 * time.Millisecond)
@@ -436,7 +436,7 @@ func TestShortPausesOfTheBucketKeepThePrimary(t *testing.T) {
 }
 
 func TestPrimaryWithAFullDiskHandsOver(t *testing.T) {
-	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		w.do(func() {
 			for _, h := range w.hosts {
 				h.full = true
@@ -456,7 +456,7 @@ func TestPrimaryWithAFullDiskHandsOver(t *testing.T) {
 }
 
 func TestPromisesRideOutAnOutage(t *testing.T) {
-	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5], faults[7]}[seed%6], w.hosts...)
 		time.Sleep(72 * time.Second)
 		route(healthy, w.hosts...)
@@ -469,7 +469,7 @@ func TestPromisesRideOutAnOutage(t *testing.T) {
 
 // The new host reaches the bucket, where the primary is silent, and has promised nothing.
 func TestNewHostDuringAnOutage(t *testing.T) {
-	eachWith(t, seeds(4, 100), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(4, 100), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route(faults[1], w.hosts...)
 		time.Sleep(w.upTo(10 * time.Second))
 		newcomer := w.addHost(seed/2%2 == 0)
@@ -495,7 +495,7 @@ func TestNewHostDuringAnOutage(t *testing.T) {
 
 // The last heartbeat may be older than the roster, so only a claim shows a new host that it is not on it.
 func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
-	eachWith(t, 2, withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, 2, withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		others := slices.Clone(w.hosts)
 		route(faults[1], others...)
 		time.Sleep(time.Second)
@@ -524,7 +524,7 @@ func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
 }
 
 func TestPromisesDoNotPreventAFailover(t *testing.T) {
-	eachWith(t, seeds(6, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(6, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		limit := 8 * time.Second
 		if seed/2%2 == 0 {
 			primary.powerOff()
@@ -541,7 +541,7 @@ func TestPromisesDoNotPreventAFailover(t *testing.T) {
 
 // A standby that reaches the bucket says so, and the primary stops as soon as it would without promises.
 func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
-	eachWith(t, seeds(8, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(8, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}}[seed/2%4], primary)
 		time.Sleep(failover.MinLease + 250*time.Millisecond) // the simulated primary checks its lease every 200 ms
 		if slices.Contains(w.writers(), primary) {
@@ -556,7 +556,7 @@ func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
 
 // A standby that is first to notice the end of a pause must not take the primary for cut off.
 func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
-	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, _ *host) {
+	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		for range 6 {
 			route([]network{faults[0], faults[1], {hang: true, writesOnly: true}}[seed%3], w.hosts...)
 			time.Sleep(time.Second + w.upTo(5*time.Second))
@@ -570,7 +570,7 @@ func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
 }
 
 func TestStandbyThatCannotTakeOverKeepsPromising(t *testing.T) {
-	eachWith(t, seeds(2, 50), withPromises, func(t *testing.T, seed uint64, w *world, primary *host) {
+	eachWith(t, seeds(2, 50), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		w.do(func() {
 			for _, h := range w.hosts {
 				h.full = h != primary
@@ -585,7 +585,7 @@ func TestStandbyThatCannotTakeOverKeepsPromising(t *testing.T) {
 }
 
 func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
-	each(t, 5, func(t *testing.T, seed uint64, w *world, primary *host) {
+	each(t, 5, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route(faults[[]int{0, 1, 3}[seed%3]], w.hosts...)
 		primary.powerOff()
 		time.Sleep(time.Minute)

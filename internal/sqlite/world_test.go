@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -23,7 +24,7 @@ import (
 // The simulator runs the shipped role loop of Run in a synctest bubble. This file replaces
 // the bucket and the clocks, and simhost_test.go the interfaces of effects.go.
 
-const killTime = 400 * time.Millisecond // from the end of a lease to the watchdog's kill
+const killTime = 200 * time.Millisecond // from the guard's deadline, which is 200 ms after the end of the lease, to the kill
 
 // network is a host's route to the bucket.
 type network struct {
@@ -42,7 +43,7 @@ type world struct {
 	random     *rand.Rand
 	objects    map[string][]byte
 	keys       []string // of objects, sorted
-	hosts      []*host
+	hosts      []*simHost
 	starts     []start
 	uploads    []image              // an LTX object names one of these
 	commits    []*commit            // every one that was acknowledged
@@ -65,13 +66,13 @@ type world struct {
 }
 
 type start struct {
-	host     *host
+	host     *simHost
 	epoch    uint64
 	at       time.Time
 	lastBeat time.Time // when one of the previous epoch last arrived
 }
 
-type host struct {
+type simHost struct {
 	*world
 	name     string
 	rate     float64 // of its clock
@@ -108,10 +109,10 @@ func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	return w
 }
 
-func (w *world) addHost(promises bool) (h *host) {
+func (w *world) addHost(promises bool) (h *simHost) {
 	w.do(func() {
-		h = &host{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
-		h.boot = &boot{host: h, files: files{state: state{Node: h.name}}}
+		h = &simHost{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
+		h.boot = &boot{simHost: h, files: files{state: statedir.State{Node: h.name}}}
 		if w.scratch != "" {
 			h.boot.root = filepath.Join(w.scratch, h.name)
 		}
@@ -123,10 +124,10 @@ func (w *world) addHost(promises bool) (h *host) {
 
 // askPeer delivers a request for a promise. It may arrive after its sender has given up, and its answer may be lost.
 func (b *boot) askPeer(ctx context.Context, address string, request []byte) ([]byte, error) {
-	var peer *host
+	var peer *simHost
 	var routes [2]network
 	b.do(func() {
-		peer = b.hosts[slices.IndexFunc(b.hosts, func(h *host) bool { return h.name == address })]
+		peer = b.hosts[slices.IndexFunc(b.hosts, func(h *simHost) bool { return h.name == address })]
 		routes = [2]network{b.peers, peer.peers}
 	})
 	answer := make(chan []byte, 1)
@@ -139,7 +140,7 @@ func (b *boot) askPeer(ctx context.Context, address string, request []byte) ([]b
 			}
 		})
 		if n != nil && !routes[0].refuse && !routes[1].refuse {
-			if promise, _ := n.answerPromise(request); !routes[0].hang && !routes[1].hang && !routes[0].loseReplies && !routes[1].loseReplies {
+			if promise, _ := n.AnswerPromise(request); !routes[0].hang && !routes[1].hang && !routes[0].loseReplies && !routes[1].loseReplies {
 				answer <- promise
 			}
 		}
@@ -164,7 +165,7 @@ func (w *world) upTo(d time.Duration) (drawn time.Duration) {
 	return drawn
 }
 
-func (h *host) clock() failover.Instant {
+func (h *simHost) clock() failover.Instant {
 	return time.Hour + time.Duration(float64(time.Since(h.began))*h.rate)
 }
 
@@ -178,9 +179,9 @@ func (w *world) history() (starts []start) {
 	return starts
 }
 
-func (w *world) writers() (all []*host) {
+func (w *world) writers() (all []*simHost) {
 	w.do(func() {
-		all = slices.DeleteFunc(slices.Clone(w.hosts), func(h *host) bool { return !h.boot.writing() })
+		all = slices.DeleteFunc(slices.Clone(w.hosts), func(h *simHost) bool { return !h.boot.writing() })
 	})
 	return all
 }

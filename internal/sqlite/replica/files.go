@@ -116,6 +116,9 @@ type Point struct {
 // Time is when Litestream captured the point, on the primary's clock.
 func (p Point) Time() time.Time { return time.UnixMilli(p.Header.Timestamp).UTC() }
 
+// Size is that of the restored database.
+func (p Point) Size() int64 { return int64(p.Header.Commit) * int64(p.Header.PageSize) }
+
 // Resolve returns the last point of e's history at or before a time, or the
 // latest for the zero time. An epoch without a snapshot resolves to its parent.
 func (r *Replica) Resolve(ctx context.Context, e *Epoch, at time.Time) (Point, error) {

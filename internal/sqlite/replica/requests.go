@@ -17,6 +17,13 @@ import (
 const WriteSpacing = 1100 * time.Millisecond
 
 const (
+	// RequestTimeout bounds a small request that nothing repeats.
+	RequestTimeout = 5 * time.Second
+	// ClaimPoll is the time between two looks at a promotion that is under way.
+	ClaimPoll = 200 * time.Millisecond
+)
+
+const (
 	hedgeAfter  = 2 * time.Second
 	answerLimit = 20 * time.Second
 	listLimit   = 2 * time.Minute // for all its pages

@@ -1,0 +1,99 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/application"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+)
+
+// The roles reach files only through these interfaces. They report facts and carry out orders, so the simulator can replace them.
+
+// Disk is the host's files, and what a role needs of its machine.
+type Disk interface {
+	Present() bool
+	// Writable fails if the disk is full, read-only or stuck, or if the state directory is gone.
+	Writable() error
+	// CheckPrograms fails if Litestream or the application could not start.
+	CheckPrograms(ctx context.Context) error
+	// Inspect fills in what the file says about itself.
+	Inspect(ctx context.Context, e *plan.Evidence) error
+	// RequireEqual compares the file with a restore of p.
+	RequireEqual(ctx context.Context, p replica.Point) error
+	// CarryOut takes the files through the plan.
+	CarryOut(ctx context.Context, r plan.Request) error
+	// SealedEnd returns the upload that has the last commit of the files, if they are sealed at one.
+	SealedEnd(ctx context.Context) (replica.Position, bool)
+	// MoveAside removes the journals of a missing file.
+	MoveAside() error
+
+	OpenCopy(markUnready func()) StandbyCopy
+}
+
+// StandbyCopy is the file of a standby. It saves its position in the state directory.
+type StandbyCopy interface {
+	Usable() bool
+	CheckFile(ctx context.Context, always bool) error
+	LastVerified() time.Time // when checkFile last read every page
+	Advance(ctx context.Context, limit uint64) error
+	// Enter moves a file that is at the base of an epoch into that epoch.
+	Enter(epoch uint64) error
+	Restore(ctx context.Context, database string, p replica.Point) error
+	// CanLead fails if this host lacks the space or the access to be the primary.
+	CanLead(ctx context.Context) error
+	// CheckReaders fails if a transaction would block a promotion.
+	CheckReaders() error
+	Hold() error // locks readers out
+	Release()
+	// Bases returns the bases of the files that have one, by their names in a directory or by "".
+	// at is the position of the held copy.
+	Bases(at replica.Position) map[string]*localfile.Base
+	Close()
+}
+
+type LocalDisk struct{ *Host }
+
+func (d LocalDisk) Present() bool { return d.Owner.Present(d.Force) }
+
+func (d LocalDisk) Inspect(ctx context.Context, e *plan.Evidence) error { return d.InspectAll(ctx, e) }
+
+func (d LocalDisk) CarryOut(ctx context.Context, r plan.Request) error { return d.CarryOutAll(ctx, r) }
+
+func (d LocalDisk) CheckPrograms(ctx context.Context) error {
+	if _, err := exec.LookPath(d.Litestream); err != nil {
+		return err
+	}
+	return application.CheckCommand(ctx, d.Exec, d.Environ)
+}
+
+func (d LocalDisk) OpenCopy(markUnready func()) StandbyCopy {
+	if d.Directory != nil {
+		return localfile.NewDirectoryCopy(d.Directory, markUnready)
+	}
+	return localfile.NewFileCopy(d.File, markUnready)
+}
+
+func (d LocalDisk) Writable() error {
+	if !d.Dir.InPlace() || !d.Dir.HasDoorbell() {
+		return fmt.Errorf("%s %w", d.Dir.Path(""), statedir.ErrLost)
+	}
+	return d.probe.Result(func() error {
+		err := d.Dir.TryWrite()
+		if errors.Is(err, unix.ENOSPC) && d.RemoveReplicated() {
+			err = d.Dir.TryWrite()
+		}
+		if err != nil {
+			return fmt.Errorf("cannot write to %s: %w", d.Home, err)
+		}
+		return nil
+	}, probeRest, 0)
+}

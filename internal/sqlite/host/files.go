@@ -1,0 +1,64 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// BecomeStandby turns the files of a former primary into a standby's, in place. It waits for the transactions that are in the way.
+func (n *Host) BecomeStandby(ctx context.Context) error {
+	n.Joined.Store(true)
+	defer n.tidyNow.Send()
+	for {
+		err := n.Disk.CarryOut(ctx, plan.Request{Event: plan.Follow, Complete: n.StoppedCleanly})
+		if !errors.Is(err, dbfile.ErrLocked) {
+			return err
+		}
+		n.ReportWaiting(err)
+		if !wait.Sleep(ctx, time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+}
+
+// SealAtStart keeps other programs from writing to a file that may no longer be the primary's.
+func (n *Host) SealAtStart(ctx context.Context) {
+	if err := n.Disk.CarryOut(ctx, plan.Request{Event: plan.Start, Supervised: n.Exec != "", Force: n.Force}); err != nil {
+		n.Log.Warn("cannot keep other programs from writing", "error", err)
+	}
+}
+
+// Yield seals the files of a primary that another host replaces, or may replace. watched is as in plan.Request.
+func (n *Host) Yield(watched bool) {
+	if err := n.Disk.CarryOut(context.Background(), plan.Request{Event: plan.Stop, Yielding: true, Watched: watched}); err != nil {
+		n.Log.Warn("cannot keep other programs from writing", "error", err)
+	}
+}
+
+// StampAtExit leaves the files of a cleanly stopped primary without a WAL.
+func (n *Host) StampAtExit() {
+	if n.StoppedCleanly && n.Dir.Role == replica.RolePrimary {
+		n.EmptyWALs()
+	}
+}
+
+// Tidy bounds the number of kept files.
+func (n *Host) Tidy(ctx context.Context) {
+	for n.tidyNow.Await(ctx, time.Minute) {
+		if err := n.LimitKept(ctx); err != nil && ctx.Err() == nil {
+			n.Log.Warn("cannot move a kept file to the bucket", "error", err)
+		}
+	}
+}
+
+// SavePrimary saves the role, with these fields of the state.
+func (n *Host) SavePrimary(closing uint64, sealAtStart bool) error {
+	return n.Dir.Save(statedir.State{Role: replica.RolePrimary, Closing: closing, SealAtStart: sealAtStart})
+}

@@ -1,0 +1,99 @@
+// Package host is what the roles of one process share: its settings and files, its claims, and its reports in the bucket.
+package host
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+)
+
+// Host is the one process that manages a database file or a directory: what all its roles share.
+type Host struct {
+	Settings
+	*localfile.Owner
+	Disk    Disk
+	Clock   failover.Clock
+	AskPeer promise.Transport
+
+	Observer *failover.Observer
+	Notices  *alerts.Notifications
+	Upstream Upstream
+
+	Joined atomic.Bool // the bucket holds this host's database, so the host may report itself
+	Fit    atomic.Bool // as a standby, it could take over when it last checked
+
+	// Only the goroutine of the role uses these.
+	Claims         int           // made by this process
+	Stretched      time.Duration // the lease for a slow bucket; 0 otherwise
+	StoppedCleanly bool          // its last run as the primary ended with every commit in the bucket
+
+	health   atomic.Pointer[func() health.Health] // of the current role
+	asked    atomic.Int64                         // on clock, when the primary last asked for a promise; 0 if it never has
+	reported atomic.Bool                          // the bucket has its report as a standby
+	probe    DiskProbe
+	tidyNow  routine.Signal
+}
+
+// New sends no request, and does not lock the state directory.
+func New(ctx context.Context, path string, access bucket.Options, settings Settings, log *slog.Logger) (*Host, error) {
+	path, err := layout.Resolve(path)
+	if err != nil {
+		return nil, err
+	}
+	access, err = access.Resolved(ctx) // Litestream has other defaults
+	if err != nil {
+		return nil, errkind.Invalid("%w", err)
+	}
+	r, err := replica.Open(ctx, access)
+	if err != nil {
+		return nil, errkind.Invalid("%w", err)
+	}
+	n := &Host{Settings: settings, Owner: localfile.NewOwner(path, access, r, log), Clock: guard.Clock, AskPeer: promise.Post, tidyNow: routine.NewSignal()}
+	n.Disk, n.MayOffload = LocalDisk{n}, n.Joined.Load
+	n.ReportStray = func(path string) { n.Notices.FoundStrayWrite(path) }
+	return n, nil
+}
+
+// NewNotifications returns nil without --notify.
+func (n *Host) NewNotifications() *alerts.Notifications {
+	return alerts.New(n.Notify, alerts.Source{
+		Replica: n.Replica, Dir: n.Dir, Log: n.Log, MaxLag: n.MaxLag, Health: n.CurrentHealth, Joined: n.Joined.Load,
+		HearsPrimary: n.HearsPrimary, HeardPrimary: func() bool { return n.asked.Load() > 0 },
+	})
+}
+
+// ReportHealth makes f the source of the host's health.
+func (n *Host) ReportHealth(f func() health.Health) { n.health.Store(&f) }
+
+func (n *Host) CurrentHealth() health.Health {
+	h := (*n.health.Load())()
+	h.Alarms = append([]replica.Alarm{}, h.Alarms...)
+	n.amendStarting(&h)
+	n.Notices.Amend(&h)
+	return h
+}
+
+// ReportWaiting shows in /health why the host has no role.
+func (n *Host) ReportWaiting(cause error) {
+	n.ReportHealth(func() health.Health {
+		h := health.Starting()
+		if cause != nil {
+			h.Raise(replica.AlarmNoRole, cause)
+			h.FailoverReason = cause.Error()
+		}
+		return h
+	})
+}

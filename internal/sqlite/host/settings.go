@@ -1,0 +1,35 @@
+package host
+
+import (
+	"io"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+)
+
+// LagMargin is what the default MaxLag adds to the interval.
+const LagMargin = 5 * time.Second
+
+// Settings are the options that hold for a host, whichever file is concerned.
+type Settings struct {
+	Litestream  string        // path of the program
+	Interval    time.Duration // between uploads, and between a standby's polls
+	MaxLag      time.Duration // raises an alarm
+	Retention   time.Duration
+	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
+	Stretch     bool                // FenceAfter is the default, which a slow bucket may lengthen
+	PeerAddress string              // at which it listens for other hosts; enables promises
+	StopTimeout time.Duration       // from SIGTERM to SIGKILL
+	Exec        string              // shell command that runs while this host is the primary
+	Precede     func() (end func()) // see priority.Precede; optional
+	HealthURL   string              // of the application; optional
+	Token       string              // for /metrics
+	Notify      notify.Settings
+	Force       bool // make the local file the newest state
+
+	Environ        []string
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+
+	Automatic bool // it changes its role by itself
+}

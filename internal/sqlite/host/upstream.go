@@ -1,0 +1,105 @@
+package host
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+)
+
+// Upstream is what another host last read about the primary. It is safe for concurrent use.
+type Upstream struct {
+	mu   sync.Mutex
+	last PrimaryView
+}
+
+// PrimaryView is the result of one look at the primary's heartbeat.
+type PrimaryView struct {
+	Read      time.Time
+	Owner     replica.Owner
+	Alarms    []replica.Alarm
+	Stopped   bool // it has said so
+	Uncounted bool // it does not rely on this host's promises yet
+}
+
+func (u *Upstream) View() PrimaryView {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.last
+}
+
+// Record ignores a look that began before the last one.
+func (u *Upstream) Record(v PrimaryView) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if !v.Read.Before(u.last.Read) {
+		u.last = v
+	}
+}
+
+// ReadPrimary reads the heartbeat of the current epoch.
+func (n *Host) ReadPrimary(ctx context.Context, current *replica.Epoch, began time.Time) (replica.Heartbeat, error) {
+	beat, err := n.Replica.Heartbeat(ctx, current)
+	if err != nil {
+		return beat, err
+	}
+	n.Upstream.Record(PrimaryView{
+		Read: began, Owner: current.Owner, Alarms: replica.PrimaryAlarms(current, beat),
+		Stopped: beat.State == replica.Stopped, Uncounted: Uncounted(beat, n.Identity().Member()),
+	})
+	return beat, nil
+}
+
+// overdueSurvey is the age at which a standby's own look at the primary is late.
+func (n *Host) overdueSurvey() time.Duration { return n.Timing().Survey + n.Interval + time.Second }
+
+// WatchPrimary looks at the primary whenever a restore, a copy or a wait keeps this host's role from doing so.
+func (n *Host) WatchPrimary(ctx context.Context) {
+	routine.Every(ctx, n.Timing().Survey, func() {
+		began := time.Now()
+		if !n.Joined.Load() || n.CurrentHealth().Role == replica.RolePrimary || began.Sub(n.Upstream.View().Read) < n.overdueSurvey() {
+			return
+		}
+		if h, err := n.Replica.History(ctx); err == nil && h.Current != nil {
+			_, _ = n.ReadPrimary(ctx, h.Current, began) // the role reports trouble with the bucket
+		}
+	})
+}
+
+// amendStarting adds the loss of another host's primary to the health of a host that has no role yet.
+func (n *Host) amendStarting(h *health.Health) {
+	v := n.Upstream.View()
+	if h.Role != replica.RoleStarting || v.Owner.Node == n.Dir.Owner.Node || time.Since(v.Read) > 3*n.overdueSurvey() {
+		return
+	}
+	for _, a := range v.Alarms {
+		if a.Name == replica.AlarmNoPrimary {
+			h.Alarms, h.Primary = append(h.Alarms, a), v.Owner.Host
+		}
+	}
+}
+
+// Uncounted reports whether a running primary asks for promises, but does not rely on those of member.
+func Uncounted(beat replica.Heartbeat, member string) bool {
+	return member != "" && beat.Alive() && beat.Promises != nil && !slices.Contains(beat.Promises.Roster, member)
+}
+
+// AnswerPromise answers the primary's request for a promise.
+func (n *Host) AnswerPromise(body []byte) (reply []byte, status int) {
+	return promise.Reply(body, n.Token, n.Identity().Member(), func(epoch uint64) failover.Answer {
+		n.asked.Store(int64(n.Clock()))
+		return n.Observer.Promise(epoch, n.Fit.Load())
+	})
+}
+
+// HearsPrimary reports whether a primary keeps asking for promises, which shows that it runs.
+func (n *Host) HearsPrimary() bool {
+	asked := failover.Instant(n.asked.Load())
+	return asked > 0 && n.Clock()-asked < n.FenceAfter/2
+}

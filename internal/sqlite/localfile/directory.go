@@ -1,0 +1,116 @@
+package localfile
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+)
+
+// Directory is the databases under root, and their catalog.
+type Directory struct {
+	root    string
+	catalog *File
+}
+
+// Create creates the directory and its hidden part. undo removes what it has created, if that stays empty. d may be nil.
+func (d *Directory) Create() (undo func()) {
+	if d == nil {
+		return func() {}
+	}
+	hidden := filepath.Join(d.root, layout.HiddenDir)
+	created := os.Mkdir(d.root, 0o777) == nil // the lock reports a failure
+	_ = os.Mkdir(hidden, 0o700)
+	return func() {
+		_ = os.Remove(filepath.Join(hidden, layout.MembersDir))
+		if _ = os.Remove(hidden); created {
+			_ = os.Remove(d.root)
+		}
+	}
+}
+
+func (d *Directory) databases() []string { return layout.DatabasesIn(d.root) }
+
+// isManaged reports whether a database has been a member here, in either role.
+func (d *Directory) isManaged(name string) bool {
+	return layout.Exists(layout.MemberState(d.root, name) + layout.StateSuffix)
+}
+
+// managed returns the databases that have been members here. d may be nil.
+func (d *Directory) managed() []string {
+	if d == nil {
+		return nil
+	}
+	return slices.DeleteFunc(d.databases(), func(name string) bool { return !d.isManaged(name) })
+}
+
+// MemberFile returns a database of the directory, without its state directory and its replica.
+func (d *Directory) MemberFile(name string) *File {
+	path := filepath.Join(d.root, name)
+	return &File{Path: path, Log: d.catalog.Log.With("file", name), Bucket: d.catalog.Bucket, Shown: path, Home: d.root, owner: d.catalog.owner}
+}
+
+// OpenMember also locks the file's state directory, and points it at the streams of an epoch.
+func (d *Directory) OpenMember(name string, epoch uint64) (m *File, err error) {
+	m = d.MemberFile(name)
+	d.useEpoch(m, epoch)
+	if err := os.MkdirAll(filepath.Dir(layout.MemberState(d.root, name)), 0o700); err != nil {
+		return nil, err
+	}
+	if m.Dir, err = statedir.Lock(layout.MemberState(d.root, name)); errors.Is(err, statedir.ErrDamaged) { // it describes only a copy
+		_ = statedir.RemoveDir(layout.MemberState(d.root, name))
+		m.Dir, err = statedir.Lock(layout.MemberState(d.root, name))
+	}
+	return m, err
+}
+
+func (d *Directory) useEpoch(m *File, epoch uint64) {
+	m.Replica, m.Bucket.URL = d.catalog.Replica.Streams(epoch), strings.TrimSuffix(d.catalog.Bucket.URL, "/")+"/"+replica.StreamsDir(epoch)
+}
+
+// StreamOf returns what stands for an epoch in the marker and the replica of one file.
+func StreamOf(database, name string, stream uint64) *replica.Epoch {
+	return &replica.Epoch{Database: database + "/" + name, Number: stream}
+}
+
+// positionOf returns an entry's place in its database's stream.
+func positionOf(e dbfile.Entry) replica.Position {
+	return replica.Position{Epoch: e.Stream, TXID: e.TXID}
+}
+
+// entryNamed returns an entry with only the name if there is none.
+func entryNamed(entries []dbfile.Entry, name string) dbfile.Entry {
+	if i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Name == name }); i >= 0 {
+		return entries[i]
+	}
+	return dbfile.Entry{Name: name}
+}
+
+func (d *Directory) entries(ctx context.Context) ([]dbfile.Entry, error) {
+	if !layout.Exists(d.catalog.Path) {
+		return nil, nil
+	}
+	db, err := dbfile.Open(ctx, d.catalog.Path)
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close()
+	return db.Catalog()
+}
+
+// withMember runs f on the file of an entry.
+func (d *Directory) withMember(e dbfile.Entry, f func(m *File) error) error {
+	m, err := d.OpenMember(e.Name, e.Epoch)
+	if err != nil {
+		return err
+	}
+	defer m.Dir.Close()
+	return f(m)
+}

@@ -1,0 +1,94 @@
+package localfile
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// RestoredFile is one database of a directory.
+type RestoredFile struct {
+	Name  string    `json:"name"`
+	Time  time.Time `json:"time"` // of its last upload
+	Bytes int64     `json:"bytes"`
+}
+
+// RequireVacant refuses a path that has a database.
+func (o *Owner) RequireVacant() error {
+	if o.Directory == nil && layout.Exists(o.Path) {
+		return neverOverwrites(o.Path)
+	}
+	if o.Directory == nil {
+		return nil
+	}
+	if names := o.Directory.databases(); len(names) > 0 {
+		return neverOverwrites(filepath.Join(o.Home, names[0]))
+	}
+	return nil
+}
+
+// RestoreNew writes p to the vacant path, as writable files without a role. at is the time that p stands for, or zero.
+func (o *Owner) RestoreNew(ctx context.Context, p replica.Point, at time.Time) (files []RestoredFile, err error) {
+	err = o.withRestored(ctx, p, func(file string) (err error) {
+		if o.Directory != nil {
+			files, err = o.Directory.restoreMembers(ctx, file, at)
+		} else {
+			err = dbfile.MarkCopied(file)
+		}
+		if err != nil {
+			return err
+		}
+		if err := o.Dir.Forget(); err != nil { // the state described an earlier file at this path
+			return err
+		}
+		return o.install(file)
+	})
+	return files, err
+}
+
+func neverOverwrites(path string) error {
+	return errkind.Refuse("%s exists, and a restore never overwrites: move it away, or choose another path", path)
+}
+
+// restoreMembers restores every database that a catalog names, and only then moves them into place.
+func (d *Directory) restoreMembers(ctx context.Context, catalog string, at time.Time) (files []RestoredFile, err error) {
+	entries, err := dbfile.ReadCatalog(ctx, catalog)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range entries {
+		if path := d.MemberFile(e.Name).Path; layout.Exists(path) {
+			return nil, neverOverwrites(path)
+		}
+	}
+	states := filepath.Join(d.root, layout.HiddenDir, layout.MembersDir)
+	defer func() { _ = os.RemoveAll(states) }()
+	for i, e := range entries {
+		err := d.withMember(e, func(m *File) error {
+			p, err := m.restoreEntry(ctx, e, at, func(file string) error {
+				if err := dbfile.MarkCopied(file); err != nil {
+					return err
+				}
+				return os.Rename(file, fmt.Sprint(catalog, i))
+			})
+			files = append(files, RestoredFile{e.Name, p.Time(), p.Size()})
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	for i, e := range entries {
+		if err := d.MemberFile(e.Name).install(fmt.Sprint(catalog, i)); err != nil {
+			return nil, err
+		}
+	}
+	return files, RemoveDatabase(d.catalog.Path) // an earlier catalog
+}

@@ -1,0 +1,59 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const notifyTestRoute = "/notify-test"
+
+// tellOutage keeps a primary that cannot start for lack of the bucket from exiting before it has told so.
+// It returns as soon as the bucket answers.
+func (n *node) tellOutage(ctx context.Context) {
+	if n.Notices == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, notify.Gather+alerts.ExitDelay)
+	defer cancel()
+	defer n.ReportHealth(health.Starting)
+	_ = wait.Until(ctx, roleRetry, func() bool {
+		_, err := n.Replica.Numbers(ctx)
+		if err == nil || n.permanent(err) {
+			return true
+		}
+		n.ReportWaiting(err)
+		return !n.Notices.Owes(replica.AlarmNoRole)
+	})
+}
+
+// SendTestNotification has the process that manages path send a test message to each of its receivers.
+func SendTestNotification(ctx context.Context, path string) (results []notify.Result, err error) {
+	resolved, err := layout.Resolve(path)
+	if err != nil {
+		return nil, err
+	}
+	if catalog := layout.CatalogOf(filepath.Dir(resolved)); layout.Exists(catalog + layout.StateSuffix) { // a file of a replicated directory
+		resolved = catalog
+	}
+	switch err = statedir.CallControl(ctx, resolved, notifyTestRoute, struct{}{}, &results); {
+	case errors.Is(err, statedir.ErrNotRunning):
+		return nil, errkind.Invalid("no `holdfast sqlite` process manages %s: start it, or test a file with --notify", path)
+	case errors.Is(err, fs.ErrPermission):
+		return nil, errkind.Invalid("%w: run as the user of `holdfast sqlite`", err)
+	case err != nil:
+		return nil, fmt.Errorf("the process that manages %s gave no result, and may need an upgrade: %w", path, err)
+	}
+	return results, nil
+}

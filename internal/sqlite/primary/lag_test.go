@@ -1,0 +1,69 @@
+package primary
+
+import (
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// The WAL is sampled once a second here, so an index into commits is also a time.
+func TestLagIsNeverUnderstated(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var tracker lagTracker
+		var commits []dbfile.WALPosition
+		wal, uploaded := dbfile.WALPosition{Salt: 1}, 0
+		at := func(i int) time.Time { return time.Unix(int64(i), 0) }
+		for _, n := range rapid.SliceOfN(rapid.SampledFrom([]int{1, 2, 30, maxSamples}), 1, 8).Draw(t, "bursts") {
+			if rapid.Bool().Draw(t, "reuse") {
+				wal = dbfile.WALPosition{Salt: wal.Salt * 31}
+			}
+			for range n {
+				wal.Frames++
+				tracker.observe(wal, at(len(commits)))
+				commits = append(commits, wal)
+			}
+			last := len(commits) - 1
+			uploaded = rapid.IntRange(uploaded, last).Draw(t, "uploaded")
+			tracker.confirm(commits[uploaded])
+			got, want := tracker.lag(at(last+1)), time.Duration(last-uploaded)*time.Second
+			exact := len(commits) < maxSamples || uploaded == last
+			if got < want || exact && got != want || tracker.through.After(at(uploaded)) || len(tracker.pending) >= maxSamples {
+				t.Fatalf("lag %s, want %s; through %s", got, want, tracker.through)
+			}
+		}
+	})
+}
+
+// Each fault begins at start. The alarm must leave time for the heartbeat that carries it to `status`.
+func TestAlarmsWithinTenSeconds(t *testing.T) {
+	start := time.Unix(1000, 0)
+	for name, c := range map[string]struct {
+		fault func(*Monitor)
+		alarm string
+	}{
+		"reads fail":   {func(m *Monitor) { m.confirmed = start }, replica.AlarmBucket},
+		"writes fail":  {func(m *Monitor) { m.announced = start }, replica.AlarmBucket},
+		"silent stall": {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{Salt: 1, Frames: 1}, start.Add(samplePeriod)) }, replica.AlarmLag},
+		"file moved":   {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{}, start.Add(samplePeriod)) }, replica.AlarmLag},
+	} {
+		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
+			now := start.Add(after)
+			n := &host.Host{Settings: host.Settings{MaxLag: 250*time.Millisecond + host.LagMargin}, Owner: &localfile.Owner{File: &localfile.File{}}}
+			m := newMonitor(&Primary{keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock), Host: n, File: n.File}, &replica.Epoch{}, 1, nil)
+			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
+			c.fault(m)
+			if h := m.healthAt(now); h.Has(c.alarm) != want || h.Healthy() == want {
+				t.Errorf("%s, after %s: %+v", name, after, h)
+			}
+		}
+	}
+}

@@ -1,0 +1,148 @@
+package primary
+
+import (
+	"context"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// RunAdmitted runs the primary on a file that was admitted with e. If txid is not 0, the current
+// epoch is this host's and may resume after that upload. Otherwise the file begins a new one.
+func RunAdmitted(ctx context.Context, n *host.Host, h replica.History, e plan.Evidence, txid uint64) error {
+	p := newPrimary(n)
+	defer p.close()
+	// A delayed heartbeat of the last run must not understate how long the application may run.
+	sameTerms := (e.Beat.Promises != nil) == (n.PeerAddress != "") && (e.Beat.Lease() == 0 || e.Beat.Lease() >= p.keeper.Lease)
+	if txid > 0 && sameTerms {
+		t, resumes, err := p.tryResuming(ctx, Tenure{Epoch: h.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits}, e.Sealed)
+		if err != nil {
+			return err
+		}
+		if resumes {
+			return p.run(ctx, t)
+		}
+	}
+	return p.runNewEpoch(ctx, h, e)
+}
+
+// RunPromoted runs the primary on a standby's file, whose epoch has started.
+func RunPromoted(ctx context.Context, n *host.Host, t Tenure) error {
+	p := newPrimary(n)
+	defer p.close()
+	if err := p.open(ctx, true); err != nil {
+		return err
+	}
+	if err := p.writer.PrepareWrites(); err != nil {
+		return err
+	}
+	return p.run(ctx, t)
+}
+
+// tryResuming opens the file, and reports whether Litestream can continue t's epoch in it.
+// A sealed file stays so until no other host can take over without waiting for this one.
+func (p *Primary) tryResuming(ctx context.Context, t Tenure, sealed bool) (_ Tenure, resumes bool, err error) {
+	p.Replica.ContinueAfter(t.Epoch.Number, t.previous)
+	if sealed {
+		if err := p.announce(ctx, t); err != nil {
+			return t, false, err
+		}
+		t.announced, t.previous.Sealed = true, false
+	}
+	if err := p.open(ctx, sealed); err != nil {
+		return t, false, err
+	}
+	return t, p.writer.PinWAL(t.Epoch, t.txid, func() {}), nil
+}
+
+// runNewEpoch runs the primary in a new epoch that begins with a snapshot of the admitted file.
+func (p *Primary) runNewEpoch(ctx context.Context, h replica.History, e plan.Evidence) error {
+	prepare := func() error {
+		if err := p.open(ctx, e.Sealed); err != nil {
+			return err
+		}
+		return p.writer.PrepareWrites()
+	}
+	if !e.Sealed { // an epoch can resume beside a console's transaction, but not begin
+		if err := prepare(); err != nil {
+			return err
+		}
+	}
+	epoch, err := p.NextEpoch(ctx, h, e.Marker.Database, &e)
+	if err != nil {
+		return err
+	}
+	if e.Sealed {
+		if err := prepare(); err != nil {
+			return err
+		}
+	}
+	return p.run(ctx, Tenure{Epoch: epoch, Exits: e.Beat.Exits})
+}
+
+// newPrimary returns a primary that has not opened its file.
+func newPrimary(n *host.Host) *Primary {
+	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock)}
+	p.replaceEpoch = p.changeEpoch
+	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: max(n.FenceAfter, n.Stretched), Member: n.Identity().Member(), Extend: p.Lease.Extend, Shorten: p.Lease.Shorten}
+	return p
+}
+
+// open saves the role, unseals the file and opens it, unless that is done. If the file was sealed, close seals it again after a failed start.
+func (p *Primary) open(ctx context.Context, sealed bool) error {
+	if p.writer != nil {
+		return nil
+	}
+	p.StoppedCleanly, p.yielding = false, sealed
+	if err := p.SavePrimary(p.Dir.Closing, p.Dir.SealAtStart); err != nil {
+		return err
+	}
+	if err := p.Disk.CarryOut(ctx, plan.Request{Event: plan.Lead}); err != nil {
+		return err
+	}
+	w, err := p.openWriter(ctx)
+	if err == nil {
+		p.writer = w
+	}
+	return err
+}
+
+// close closes the files, and seals them if the run has ended without a shutDown.
+func (p *Primary) close() {
+	if p.writer != nil {
+		p.writer.Close()
+	}
+	if p.yielding {
+		p.Yield(p.watched)
+	}
+}
+
+// announce sends the first heartbeat of an epoch that resumes, before its file is open. It fails if another host has a claim.
+func (p *Primary) announce(ctx context.Context, t Tenure) error {
+	last, timing := t.previous, p.leaseTiming()
+	next, err := p.keeper.Enter(ctx, t.Epoch, func() replica.Heartbeat {
+		return replica.Heartbeat{
+			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.Automatic, Unanswered: p.HealthURL != "",
+			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,
+			Linked: last.Linked, Exits: last.Exits,
+			Period: timing.Heartbeat.Seconds(), Poll: timing.Poll.Seconds(), StopTimeout: p.StopTimeout.Seconds(),
+		}
+	})
+	if err != nil || next == nil {
+		return err
+	}
+	if last.State == replica.Stopped { // it still holds, so nobody needs to wait
+		_ = p.writeLastHeartbeat(t.Epoch, last, p.Dir.SealAtStart)
+	}
+	return &FencedError{Next: next, Refusal: p.SupersededBy(next)}
+}
+
+// leaseTiming is the timing for the lease in force.
+func (p *Primary) leaseTiming() host.Timing {
+	settings := p.Settings
+	settings.FenceAfter = p.keeper.Lease
+	return settings.Timing()
+}

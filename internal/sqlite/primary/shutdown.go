@@ -1,0 +1,280 @@
+package primary
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// errUnmarked means that another program's transaction kept a stop from marking the file. It says nothing about uploads.
+var errUnmarked = errors.New("the end is not marked")
+
+// ending says why a primary stops.
+type ending struct {
+	fenced   bool // by a claim
+	handBack bool // to the primary before it
+	unfit    bool // it cannot commit or replicate
+	resigned bool // and a standby should take over at once
+	crashed  bool // the application exited with an error
+}
+
+// fence gives way to a newer epoch. If that is still waiting, it gets every commit.
+func (p *Primary) fence(next *replica.Epoch) error {
+	p.Log.Warn("newer epoch claimed, stopping", "epoch", next.Number, "host", next.Host)
+	if p.Exec == "" {
+		p.Log.Error("stop the application: holdfast did not start it, and its writes are no longer replicated")
+	}
+	if !next.Started.IsZero() {
+		p.monitor.update(func() { p.monitor.state = replica.Stopping })
+		p.litestream.Kill()
+		p.app.Stop(p.Lease, fenceGrace)
+	} else if err := p.shutDown(ending{fenced: true}); err != nil {
+		p.Log.Error("handover incomplete", "error", err)
+	}
+	return &FencedError{Next: next, Refusal: p.SupersededBy(next)}
+}
+
+// shutDown stops the application, uploads its last commits, seals the files if the plan says so, and reports that in the heartbeat.
+func (p *Primary) shutDown(why ending) error {
+	p.monitor.update(func() { p.monitor.state = replica.Stopping })
+	p.service.Ended(nil)
+	grace, patience := p.StopTimeout, flushTimeout
+	if why.unfit {
+		patience = resignFlush
+	}
+	if p.writer.InPlace() != nil { // further commits would be lost
+		grace = min(grace, fenceGrace)
+	}
+	p.app.Stop(p.Lease, grace)
+	p.Lease.End()
+	p.Dir.ReleaseReserve()
+	request, err := p.uploadLastCommits(why, patience)
+	m := p.monitor
+	if err == nil && why == (ending{}) {
+		m.awaitCopies()
+	}
+	request.Watched = p.writer.InPlace() == nil
+	m.stop()
+	if err != nil {
+		p.litestream.Kill()
+	}
+	beat := m.report()
+	p.litestream.Stop(context.Background(), replica.RequestTimeout)
+	p.writer.Close()
+	request.OtherWriter = !request.LocksWriters() && p.keepsOtherWriter(request)
+	sealed := p.sealAtStop(request, replica.Position{Epoch: m.Epoch.Number, TXID: beat.TXID})
+	beat.Checkpoint = max(beat.Checkpoint, p.writer.CheckpointedRevision())
+	otherWriter := !sealed && (request.Seals() || request.OtherWriter)
+	if otherWriter && err == nil {
+		p.Log.Warn("another program may commit after the last upload, and that is replicated only if this host resumes as the primary", "path", p.Shown)
+	}
+	if p.app != nil && p.app.Survived { // no host may count this as a fence
+		beat.Supervised, err = false, cmp.Or(err, errors.New("a process of the application survived SIGKILL"))
+	}
+	beat.State, beat.Complete = replica.Stopped, err == nil && !otherWriter
+	beat.Sealed, beat.LeftWritable = sealed && beat.Complete, !request.Seals()
+	beat.OtherWriter = beat.Supervised && (otherWriter && err == nil || errors.Is(err, errUnmarked))
+	beat.Resigned, beat.Crashed = why.resigned, why.crashed
+	beat.Waiting, beat.Probation, beat.HandedBack = why.fenced, false, why.handBack && beat.Complete
+	if why.handBack && otherWriter {
+		err = cmp.Or(err, errors.New("another program has a write transaction open"))
+	}
+	reportErr := p.writeLastHeartbeat(m.Epoch, beat, p.Dir.SealAtStart && request.Standbys != plan.NoStandby)
+	err = cmp.Or(err, reportErr)
+	if errors.Is(err, dbfile.ErrReplaced) {
+		return fmt.Errorf("the last commits could not be uploaded: %w", err)
+	} else if err != nil {
+		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Shown, err)
+	}
+	p.StoppedCleanly = beat.Complete
+	ctx, cancel := context.WithTimeout(context.Background(), replica.RequestTimeout)
+	defer cancel()
+	_ = p.Replica.Publish(ctx, m.Epoch) // after a very short run
+	if beat.Linked && why == (ending{}) && request.Standbys != plan.MayTakeOver {
+		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.Epoch.Number)
+	}
+	p.Log.Info("stopped", "epoch", m.Epoch.Number, "txid", beat.TXID, "complete", beat.Complete)
+	return nil
+}
+
+// uploadLastCommits also finds out what the plan needs to know about the other hosts.
+// Before a seal it takes the write locks, and uploads what a console, a cron job or a checkpoint has committed meanwhile.
+func (p *Primary) uploadLastCommits(why ending, patience time.Duration) (plan.Request, error) {
+	request := plan.Request{Event: plan.Stop, Supervised: p.Exec != "", Yielding: why.fenced || why.handBack || why.resigned}
+	var reports sync.WaitGroup
+	if !request.Yielding {
+		reports.Go(func() { request.Standbys = p.Standbys() })
+	}
+	err := p.writer.Flush(patience)
+	reports.Wait()
+	if err != nil || !request.LocksWriters() {
+		return request, err
+	}
+	return request, p.writer.FlushLocked(patience)
+}
+
+// keepsOtherWriter reports whether another program has a file open for writing. Before a seal, a cron job gets a moment to end.
+func (p *Primary) keepsOtherWriter(r plan.Request) bool {
+	const moment = 500 * time.Millisecond
+	for began := time.Now(); p.writer.HasOtherWriter(); time.Sleep(10 * time.Millisecond) {
+		if !r.Seals() || time.Since(began) > moment {
+			return true
+		}
+	}
+	return false
+}
+
+// sealAtStop reports whether the files are sealed, and the upload at verified has their last commit.
+func (p *Primary) sealAtStop(r plan.Request, verified replica.Position) bool {
+	p.yielding = false
+	if !r.Seals() {
+		return false
+	}
+	if err := p.Disk.CarryOut(context.Background(), r); err != nil {
+		p.Log.Warn("cannot keep other programs from writing", "error", err)
+		return false
+	}
+	end, known := p.Disk.SealedEnd(context.Background())
+	return known && end == verified
+}
+
+// writeLastHeartbeat says that no application runs in e. A request that fails may still
+// arrive at any later time, so e is not resumed unless every one was answered.
+func (p *Primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat, sealAtStart bool) (err error) {
+	saved := p.SavePrimary(e.Number, sealAtStart) == nil // a full disk must not block a handover
+	for try := range 3 {
+		if err = p.keeper.Leave(context.Background(), beat); err == nil && try == 0 && saved {
+			_ = p.SavePrimary(0, sealAtStart)
+		}
+		if err == nil || !saved {
+			break
+		}
+	}
+	return err
+}
+
+// Flush marks the end of the databases, and uploads their last commits.
+func (p *Primary) Flush(patience time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
+	defer cancel()
+	marked := p.writer.InPlace()
+	if marked == nil {
+		finished := p.monitor.files.finish(ctx)
+		ended := p.markEnd() // in any case
+		marked = joinMarkErrors(finished, ended)
+	} else if _, err := p.DB.WAL(); err != nil || !errors.Is(marked, dbfile.ErrReplaced) {
+		return marked
+	}
+	if errors.Is(marked, dbfile.ErrReplaced) {
+		return errors.Join(marked, p.monitor.files.salvage(ctx, patience))
+	}
+	return cmp.Or(p.awaitUploads(ctx, patience), marked)
+}
+
+// FlushLocked keeps other programs from committing until the seal, and uploads what they have committed since flush.
+// Taking the locks before flush would make a checkpoint that is due wait for its busy timeout.
+func (p *Primary) FlushLocked(patience time.Duration) error {
+	var all []*Primary
+	if p.Directory == nil { // only holdfast writes to a catalog
+		all = append(all, p)
+	}
+	for _, f := range p.monitor.files.list() {
+		all = append(all, f.Primary)
+	}
+	for _, file := range all {
+		if err := file.LockWrites(file.DB); err != nil {
+			file.Log.Warn("cannot keep other programs from writing", "error", err)
+		}
+	}
+	if p.monitor.hasLastCommits() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), flushLimit)
+	defer cancel()
+	return p.awaitUploads(ctx, patience)
+}
+
+// awaitUploads waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
+func (p *Primary) awaitUploads(ctx context.Context, patience time.Duration) error {
+	for began := time.Now(); ctx.Err() == nil; {
+		m := p.monitor
+		m.UploadNow.Send()
+		var damage error
+		m.update(func() { damage = m.damage })
+		through, moved := m.replicatedThrough()
+		done := through.After(began)
+		if !done && time.Since(began) > patience && time.Since(moved) > patience {
+			break
+		}
+		if done && damage == nil {
+			damage = p.checkRestorable(ctx)
+			if !errors.Is(damage, replica.ErrDamaged) {
+				return damage
+			}
+		}
+		if damage != nil {
+			if m.ReportDamage(damage); p.repaired.After(began) || p.repair() != nil {
+				return damage
+			}
+		}
+		select {
+		case <-p.litestream.Done(): // an init system may have signalled every process
+			p.litestreamExited()
+		case <-p.retry:
+			p.retryLitestream()
+		case cause := <-m.stalled:
+			p.unstick(cause)
+		default:
+			wait.Sleep(ctx, 10*time.Millisecond)
+		}
+	}
+	var cause error
+	p.monitor.update(func() { cause = cmp.Or(p.monitor.syncErr, p.monitor.verifyErr) })
+	return errors.Join(fmt.Errorf("the upload made no progress for %s", patience), cause)
+}
+
+// markEnd raises the file's revision: only a file with that revision is known to be complete.
+func (p *Primary) markEnd() error {
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
+	e := p.monitor.Epoch
+	err := p.DB.Mark(e.Database, e.Number)
+	if errors.Is(err, dbfile.ErrLocked) {
+		err = errkind.With(err, errUnmarked)
+	}
+	if p.pinnedAt > 0 {
+		err = cmp.Or(err, p.DB.Pin())
+	}
+	return err
+}
+
+// joinMarkErrors is errors.Join, but returns errUnmarked only if nothing else failed.
+func joinMarkErrors(all ...error) error {
+	others := slices.DeleteFunc(slices.Clone(all), func(err error) bool { return errors.Is(err, errUnmarked) })
+	return cmp.Or(errors.Join(others...), errors.Join(all...))
+}
+
+// checkRestorable fails if the epoch's record or one of its files is missing or damaged.
+func (p *Primary) checkRestorable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	m := p.monitor
+	_, err := p.Replica.Successor(ctx, m.Epoch)
+	if err == nil {
+		_, err = m.auditor.Audit(ctx, m.Position(), replica.Minimal, 64<<20)
+	}
+	if err == nil {
+		err = m.files.audit(ctx)
+	}
+	return err
+}

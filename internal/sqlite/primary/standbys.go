@@ -1,0 +1,115 @@
+package primary
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// readinessGrace is how long a primary waits for a standby before it raises the alarm.
+const readinessGrace = 10 * time.Second
+
+// hostWatch is what a primary knows about the other hosts. It is safe for concurrent use.
+type hostWatch struct {
+	mu       sync.Mutex
+	reports  map[string]replica.Report
+	changed  map[string]time.Time // when each report was last seen to change
+	lastGood time.Time
+	known    bool // the reports have been listed and read
+}
+
+func (w *hostWatch) record(reports []replica.Report, now time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	next, changed := map[string]replica.Report{}, map[string]time.Time{}
+	for _, r := range reports {
+		if old, known := w.reports[r.Node]; known && old.ID != r.ID {
+			changed[r.Node] = now
+		} else {
+			changed[r.Node] = w.changed[r.Node]
+		}
+		next[r.Node] = r
+	}
+	w.reports, w.changed, w.known = next, changed, true
+}
+
+func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, node := range slices.Sorted(maps.Keys(w.reports)) {
+		r := w.reports[node]
+		all = append(all, replica.Sighting{Report: r, Fresh: now.Sub(w.changed[node]) < r.Timeout()})
+	}
+	return all
+}
+
+// watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.
+func (m *Monitor) watchHosts(ctx context.Context) {
+	var nodes []string
+	for listed, pause := (time.Time{}), time.Duration(0); m.hostsNow.Await(ctx, pause); pause = m.timing.Report {
+		request, cancel := m.connected(ctx)
+		if rounds := time.Since(listed) / m.timing.Report; rounds >= 5 || rounds >= 2 && !m.readiness().Ready {
+			if all, err := m.p.Replica.Nodes(request); err == nil {
+				nodes, listed = slices.DeleteFunc(all, func(node string) bool { return node == m.Epoch.Node }), time.Now()
+			}
+		}
+		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
+			m.p.hosts.record(reports, time.Now())
+		}
+		cancel()
+		m.readiness()
+	}
+}
+
+// readiness judges the other hosts as `status` does, but raises the alarm only after a grace.
+func (m *Monitor) readiness() replica.Readiness {
+	r, _ := m.assessHosts()
+	return r
+}
+
+func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
+	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
+	beat := replica.Heartbeat{FenceAfter: k.Lease.Seconds(), Automatic: m.p.Automatic}
+	if m.update(func() { beat.State = m.state }); k.Member != "" {
+		beat.Promises = &replica.Promises{Lease: k.Lease.Seconds(), Roster: k.Roster()}
+	}
+	w.mu.Lock()
+	view := health.StandbyView{Known: w.known, Reasons: map[string]string{}}
+	w.mu.Unlock()
+	view.Sightings = w.sightings(now)
+	r := replica.Assess(m.Epoch, beat, view.Sightings)
+	view.Reason, view.Alarming = r.Reason, r.Alarm
+	for _, h := range r.Hosts {
+		view.Reasons[h.Node] = h.Reason
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !r.Alarm || w.lastGood.IsZero() {
+		w.lastGood = now
+	}
+	r.Alarm = r.Alarm && now.Sub(w.lastGood) > max(readinessGrace, 5*m.timing.Report)
+	return r, view
+}
+
+// fullHealth adds to the primary's health what does not go into its heartbeats.
+func (m *Monitor) fullHealth() health.Health {
+	h := m.health()
+	r, view := m.assessHosts()
+	if h.Standbys = view; !m.p.Automatic {
+		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
+		return h
+	}
+	if h.FailoverReady, h.FailoverReason = r.Ready, r.Reason; r.Alarm {
+		h.Raise(replica.AlarmFailover, errors.New(r.Reason))
+	}
+	if h.Looping {
+		h.FailoverReady, h.FailoverReason = false, replica.LoopReason
+	}
+	return h
+}

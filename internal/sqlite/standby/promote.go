@@ -1,0 +1,213 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/health"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	answerWait = 2 * replica.ClaimPoll // for a running primary to acknowledge a claim that it has seen
+	readerWait = 30 * time.Second      // for a read transaction on the standby, before anything is claimed
+)
+
+type Request struct {
+	Planned bool `json:"planned"` // fail rather than lose a commit
+
+	Replaces  uint64          // the epoch whose owner may be running; any later one has won a race
+	automatic bool            // the observer asks, not a person
+	Caller    context.Context // ends if the person gives up; may be nil
+	Reply     chan Reply
+}
+
+type Reply struct {
+	Promotion failover.Promotion `json:"promotion"`
+	Error     string             `json:"error,omitempty"`
+	Refused   bool               `json:"refused,omitempty"`
+}
+
+func FailedPromotion(err error) Reply {
+	return Reply{Error: err.Error(), Refused: errors.Is(err, errkind.ErrRefused) || errors.Is(err, replica.ErrClaimLost)}
+}
+
+// servePromotion returns at once if the promotion fails, and otherwise when the primary stops.
+func (s *Standby) servePromotion(ctx context.Context, request Request) (promoted bool, err error) {
+	request.Replaces = cmp.Or(request.Replaces, s.Dir.Position.Epoch) // asked during the first restore
+	e, result, err := s.Promote(ctx, request)
+	answered := false
+	if promoted = err == nil; promoted {
+		err = s.TakeOver(ctx, e, result, func(p failover.Promotion) {
+			request.Reply <- Reply{Promotion: p}
+			answered = true
+		})
+	}
+	if !answered {
+		err = cmp.Or(err, ctx.Err(), errors.New("the new primary stopped at once"))
+		if !errors.Is(err, errNotDue) {
+			s.Log.Error("promotion failed", "error", err)
+		}
+		s.surveyed = time.Time{}
+		request.Reply <- FailedPromotion(err)
+	}
+	return promoted, err
+}
+
+// TakeOver turns the standby's file, from which readers are locked out, into the primary's.
+func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failover.Promotion, done func(failover.Promotion)) error {
+	if !result.Lossless { // the epoch has started, whatever becomes of this host
+		s.Notices.Promoted(result)
+	}
+	if s.promoted != nil {
+		s.promoted()
+	}
+	s.Upstream.Record(host.PrimaryView{Read: time.Now()})
+	s.ReportHealth(health.Starting)
+	bases := s.copy.Bases(s.Dir.Position)
+	if err := s.SavePrimary(0, s.Exec != ""); err != nil {
+		return err
+	}
+	s.copy.Close()
+	s.vetBases(ctx, bases, result.Last)
+	var once sync.Once
+	return primary.RunPromoted(ctx, s.Host, primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Ready: func(silence error) {
+		once.Do(func() {
+			if silence != nil {
+				result.Silence = silence.Error()
+			} else if result.Lossless && !result.Last.Exits.Looping() { // otherwise an alarm tells more
+				s.Notices.Promoted(result)
+			}
+			s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
+			done(result)
+		})
+	}})
+}
+
+// Promote claims an epoch, drains the old one and starts the new one. The file is still a standby afterwards.
+func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoch, result failover.Promotion, err error) {
+	defer func() {
+		if err != nil {
+			s.copy.Release()
+			s.markClaimed(0)
+		}
+	}()
+	h, err := s.preparePromotion(ctx, request)
+	if err != nil {
+		return nil, result, err
+	}
+	e, settle, err := s.Claim(ctx, h, "")
+	if err != nil {
+		return nil, result, err
+	}
+	defer settle()
+	s.Log.Info("claimed epoch", "epoch", e.Number)
+	s.markClaimed(e.Number)
+	if result, err = s.drain(ctx, e, request); err == nil {
+		err = s.Replica.Start(ctx, e, &result.Parent)
+	}
+	if err != nil {
+		return nil, result, fmt.Errorf("%w. This host stays a standby, and an old primary that is still running resumes by itself", err)
+	}
+	return e, result, nil
+}
+
+// drain waits for the old primary and applies its last uploads.
+func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) (result failover.Promotion, err error) {
+	claimed := s.Clock()
+	h, err := s.history(ctx)
+	if err != nil {
+		return result, err
+	}
+	if err := s.copy.CheckFile(ctx, !request.Planned && !request.automatic); err != nil { // overlaps with the wait for an answer
+		return result, err
+	}
+	if h.Current == nil || h.Newest.Number != e.Number {
+		return result, replica.ErrClaimLost
+	}
+	old, _, err := s.Replica.LastWriter(ctx, h.Current)
+	if err != nil {
+		return result, err
+	}
+	beat, verdict, err := s.AwaitHandover(ctx, e, old, claimed, request.patience)
+	if err != nil {
+		return result, err
+	}
+	if err := s.copy.CheckFile(ctx, false); err != nil {
+		return result, err
+	}
+	if request.automatic && verdict != failover.Safe {
+		return result, errkind.Refuse("nothing stops the application on %s: run `holdfast sqlite run` there too, or promote by hand", old.Host)
+	}
+	end, err := s.catchUp(ctx, h)
+	if err == nil {
+		err = s.copy.Hold() // again, if the file was restored anew
+	}
+	if err != nil {
+		return result, err
+	}
+	result = failover.Promotion{
+		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
+		Supervised: s.Exec != "", Probation: request.Planned && beat.Waiting && s.Exec != "", Last: beat,
+	}
+	if beat.Crashed {
+		result.Crashed = beat.Time
+	}
+	if end.Epoch == old.Number && end.TXID >= beat.TXID {
+		result.Lossless = beat.Complete
+		result.Sealed = beat.Complete && beat.Sealed && old.Number == h.Current.Number // a host that starts an epoch unseals its file
+		// A file's own time can be later than commits that it lacks.
+		result.Through = cmp.Or(beat.Through, result.Through).UTC()
+	}
+	if result.Lossless {
+		return result, nil
+	}
+	if result.MaxLoss = max(0, time.Since(result.Through).Seconds()); request.Planned {
+		err = errkind.Refuse("%s did not confirm that every commit is replicated: see its log, and end any write transaction or application outside --exec there", old.Host)
+	}
+	return result, err
+}
+
+// patience is how long a primary that seems alive gets to answer the claim.
+func (r Request) patience(beat replica.Heartbeat) time.Duration {
+	switch {
+	case r.Planned:
+		return beat.Timeout()
+	case r.automatic: // it has been silent for its whole lease
+		return 0
+	}
+	return max(replica.ClaimPoll, replica.Seconds(beat.Poll)) + answerWait
+}
+
+// vetBases removes the bases that are worse than a snapshot. last is the old primary's last heartbeat.
+func (s *Standby) vetBases(ctx context.Context, bases map[string]*localfile.Base, last replica.Heartbeat) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the application is waiting
+	defer cancel()
+	names := slices.Collect(maps.Keys(bases))
+	errs := make([]error, len(names))
+	var checks sync.WaitGroup
+	for i, name := range names {
+		b := bases[name]
+		b.Verified = b.Trusted(last)
+		checks.Go(func() { errs[i] = s.Replica.CheckBase(ctx, b.Base, b.Stamp.Size) })
+	}
+	checks.Wait()
+	for i, err := range errs {
+		// A slow bucket is the worst time for a snapshot, but a chain of links that is not checked has no end.
+		if errors.Is(err, replica.ErrTooScattered) || errors.Is(err, replica.ErrDamaged) || err != nil && last.Linked {
+			s.Log.Info("uploading a snapshot", "reason", err)
+			delete(bases, names[i])
+		}
+	}
+}

@@ -1,0 +1,59 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+)
+
+// assess records whether this standby could take over now.
+func (s *Standby) assess(ctx context.Context) {
+	if !s.Automatic {
+		return
+	}
+	err := s.copy.CheckFile(ctx, false)
+	if err == nil && (!s.copy.Usable() || s.restores > 0) {
+		err = errors.New("its file is not restored yet")
+	}
+	if err == nil {
+		err = s.Disk.Writable()
+		if err == nil {
+			err = s.copy.CheckReaders()
+		}
+		if err == nil {
+			err = s.canLead(ctx)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unfit, s.assessed = err, time.Now()
+	s.Fit.Store(s.blocker() == nil)
+}
+
+// waitingFor names what must happen before `status` and the primary count on the standby. The caller holds s.mu.
+func (s *Standby) waitingFor() string {
+	switch {
+	case !s.HasReported(): // until then, a primary that stops does not seal its file
+		return "its first report to reach the bucket"
+	case s.Upstream.View().Uncounted:
+		return "the primary to count its promise: if this lasts, check --peer-address, the token and the firewall"
+	}
+	return ""
+}
+
+// blocker says why the standby could not take over, or is nil. The caller holds s.mu.
+func (s *Standby) blocker() error {
+	switch {
+	case !s.Automatic:
+		return errors.New("it runs `follow`, and takes over only after `promote`")
+	case s.failure != nil:
+		return s.failure
+	case !s.ready:
+		return errors.New("it is restoring its file")
+	case time.Since(s.current) > s.MaxLag || time.Since(s.assessed) > host.LagMargin:
+		return errors.New("it is not caught up")
+	}
+	return s.unfit
+}

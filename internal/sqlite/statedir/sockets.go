@@ -1,0 +1,183 @@
+package statedir
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// The state directory lies among the application's data, and many programs that copy a directory fail
+// at a socket. So Litestream's socket is unlinked once it works, and ours exists only while a command asks for it.
+
+const (
+	LitestreamSocket = "litestream.sock"
+	controlSocket    = "control.sock"
+	doorbellFile     = "control" // a command changes its time to ask for controlSocket
+
+	socketTimeout = 5 * time.Second
+	doorbellPoll  = 50 * time.Millisecond
+	socketLife    = 500 * time.Millisecond
+)
+
+// socketPath names a socket in dir within the 108 bytes that the kernel allows.
+func socketPath(dir *os.File, name string) string { return descriptorPath(dir) + "/" + name }
+
+func descriptorPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }
+
+// LitestreamPath returns a path at which the newest Litestream listens, and removes its socket from the directory.
+func (d *Dir) LitestreamPath(ctx context.Context) (string, error) {
+	d.socketMu.Lock()
+	defer d.socketMu.Unlock()
+	fresh, err := os.OpenFile(d.Path(LitestreamSocket), unix.O_PATH, 0)
+	if errors.Is(err, fs.ErrNotExist) && d.socket != nil {
+		return descriptorPath(d.socket), nil
+	} else if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
+	defer cancel()
+	// Litestream needs the name until it serves.
+	if err := askSocket(ctx, descriptorPath(fresh), http.MethodGet, "/info", nil, &struct{}{}); err != nil {
+		_ = fresh.Close()
+		return "", err
+	}
+	if d.socket == nil {
+		d.socket = fresh
+	} else { // the number stays, because a request may be about to use it
+		defer fresh.Close()
+		if err := unix.Dup3(int(fresh.Fd()), int(d.socket.Fd()), unix.O_CLOEXEC); err != nil {
+			return "", err
+		}
+	}
+	_ = os.Remove(d.Path(LitestreamSocket))
+	return descriptorPath(d.socket), nil
+}
+
+// ServeControl answers the commands that callControl sends.
+func (d *Dir) ServeControl(ctx context.Context, routes http.Handler) (stop func(), err error) {
+	bell := d.Path(doorbellFile)
+	_ = os.Remove(d.Path(controlSocket))
+	if err := os.WriteFile(bell, nil, 0o600); err != nil {
+		return nil, err
+	}
+	answered, err := os.Stat(bell)
+	if err != nil {
+		return nil, err
+	}
+	server := routine.NewServer(routes)
+	stopAnswering := routine.Background(context.WithoutCancel(ctx), func(ctx context.Context) {
+		routine.Every(ctx, doorbellPoll, func() {
+			rung, err := os.Stat(bell)
+			if err != nil || rung.ModTime().Equal(answered.ModTime()) {
+				return
+			}
+			answered = rung
+			if listener, err := new(net.ListenConfig).Listen(ctx, "unix", socketPath(d.Handle, controlSocket)); err == nil { // otherwise the command times out
+				go func() { _ = server.Serve(listener) }()
+				wait.Sleep(ctx, socketLife)
+				_ = listener.Close() // its connections stay
+			}
+		})
+	})
+	return func() {
+		stopAnswering()
+		routine.StopServer(ctx, server)
+		if d.InPlace() {
+			_ = os.Remove(bell)
+		}
+	}, nil
+}
+
+// CallControl sends a request to the process that manages db. It returns ErrNotRunning if there is none.
+func CallControl[Request, Reply any](ctx context.Context, db, route string, request Request, reply *Reply) error {
+	dir, err := os.Open(db + layout.StateSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return ErrNotRunning
+	} else if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for deadline := time.Now().Add(2 * socketTimeout); time.Now().Before(deadline); {
+		err := PostJSON(ctx, socketPath(dir, controlSocket), route, request, reply)
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
+			return err
+		}
+		if !isLocked(dir) {
+			return ErrNotRunning
+		}
+		if err := os.Chtimes(socketPath(dir, doorbellFile), time.Time{}, time.Now()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if !wait.Sleep(ctx, doorbellPoll/2) {
+			return ctx.Err()
+		}
+	}
+	return errkind.Refuse("the process that has locked %s does not answer: see its log, and check the disk", dir.Name())
+}
+
+// IsManaged reports whether a holdfast process has the state directory of db.
+func IsManaged(db string) (bool, error) {
+	dir, err := os.Open(db + layout.StateSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	defer dir.Close()
+	return isLocked(dir), nil
+}
+
+func isLocked(dir *os.File) bool {
+	if err := unix.Flock(int(dir.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
+		return true
+	}
+	_ = unix.Flock(int(dir.Fd()), unix.LOCK_UN)
+	return false
+}
+
+// PostJSON sends one request to a Unix socket.
+func PostJSON[Request, Reply any](ctx context.Context, socket, route string, request Request, reply *Reply) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	return askSocket(ctx, socket, http.MethodPost, route, body, reply)
+}
+
+func askSocket[Reply any](ctx context.Context, socket, method, route string, body []byte, reply *Reply) error {
+	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+route, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", socket)
+	}}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	return json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(reply)
+}
+
+// HasDoorbell reports whether commands can still reach this process.
+func (d *Dir) HasDoorbell() bool { return layout.Exists(d.Path(doorbellFile)) }
+
+// ErrNotRunning means that no process is following into the file.
+var ErrNotRunning = errors.New("no standby process is running")

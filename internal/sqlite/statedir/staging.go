@@ -1,0 +1,90 @@
+package statedir
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/superfly/ltx"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// StagedFile is where Litestream keeps a transaction until it is uploaded and compacted.
+func (d *Dir) StagedFile(epoch, txid uint64) string {
+	return d.Path(replica.Dir(epoch) + "ltx/0/" + ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
+}
+
+// LastStaged returns the header of the last file that Litestream wrote locally, or the zero header.
+func (d *Dir) LastStaged(epoch uint64) (h ltx.Header) {
+	dir := d.Path(replica.Dir(epoch) + "ltx/0")
+	entries, _ := os.ReadDir(dir)
+	for _, e := range slices.Backward(entries) {
+		if filepath.Ext(e.Name()) != ".ltx" {
+			continue
+		}
+		if f, err := os.Open(filepath.Join(dir, e.Name())); err == nil {
+			h, _, _ = ltx.DecodeHeader(f)
+			_ = f.Close()
+		}
+		break
+	}
+	return h
+}
+
+// CreateInspection returns an empty file for the copy of a snapshot. remove closes and deletes it.
+func (d *Dir) CreateInspection(epoch uint64) (file *os.File, remove func(), err error) {
+	file, err = os.CreateTemp(d.Path(replica.Dir(epoch)), inspectPrefix)
+	return file, func() {
+		_ = file.Close()
+		_ = os.Remove(file.Name())
+	}, err
+}
+
+// RemoveInspections deletes the copies of snapshots that a killed process left.
+func (d *Dir) RemoveInspections(epoch uint64) {
+	entries, _ := os.ReadDir(d.Path(replica.Dir(epoch)))
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), inspectPrefix) {
+			_ = os.Remove(d.Path(replica.Dir(epoch) + e.Name()))
+		}
+	}
+}
+
+// RemoveStaging deletes Litestream's local files.
+func (d *Dir) RemoveStaging() {
+	entries, _ := os.ReadDir(d.Handle.Name())
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), "epoch-") {
+			_ = os.RemoveAll(d.Path(e.Name()))
+		}
+	}
+}
+
+// Stage gives Litestream an increment as its last local file.
+func (d *Dir) Stage(epoch, txid uint64, increment []byte) error {
+	file := d.StagedFile(epoch, txid)
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
+	}
+	if err := os.WriteFile(file+".tmp", increment, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(file+".tmp", file)
+}
+
+// RemoveEpoch deletes Litestream's local files of one epoch, which then cannot resume.
+func (d *Dir) RemoveEpoch(epoch uint64) error { return os.RemoveAll(d.Path(replica.Dir(epoch))) }
+
+// LastEpoch returns the epoch for which Litestream last had local files here, or 0.
+func (d *Dir) LastEpoch() (epoch uint64) {
+	entries, _ := os.ReadDir(d.Handle.Name())
+	for _, e := range entries {
+		if n, err := strconv.ParseUint(strings.TrimPrefix(e.Name(), "epoch-"), 10, 64); err == nil {
+			epoch = max(epoch, n)
+		}
+	}
+	return epoch
+}
