@@ -54,7 +54,7 @@ func RecordDir(t testing.TB, name, dir string, keep func(path string) bool) {
 			return err
 		}
 		data, err := os.ReadFile(filepath.Join(dir, p))
-		if base := path.Base(p); base == "raft.db" || base == "promise" {
+		if base := path.Base(p); base == "raft.db" || base == "promise" || base == "app.db" && len(data) > 1<<20 {
 			p += packed
 		}
 		Record(t, path.Join(name, p), data)

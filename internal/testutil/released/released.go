@@ -25,10 +25,11 @@ const (
 	First  Release = "4d807f9"
 	Second Release = "daba46d"
 	Fourth Release = "117dbc9a"
+	Fifth  Release = "f7e337f"
 )
 
 // all lists the releases, oldest first.
-var all = []Release{First, Second, "17a95f6", Fourth}
+var all = []Release{First, Second, "17a95f6", Fourth, Fifth}
 
 // Before reports whether r is older than other.
 func (r Release) Before(other Release) bool { return slices.Index(all, r) < slices.Index(all, other) }
