@@ -467,16 +467,13 @@ func (b *boot) stage(uploaded uint64) stagedUpload {
 
 func (w simWriter) Flush(patience time.Duration) error {
 	w.mark(monitorOf(w.p).Epoch)
-	return w.awaitUpload(patience)
+	return w.FlushAgain(patience)
 }
 
-func (w simWriter) FlushLocked(patience time.Duration) error {
-	w.do(func() { w.writesLocked = true })
-	return w.awaitUpload(patience)
-}
+func (w simWriter) LockOthers() { w.do(func() { w.writesLocked = true }) }
 
-// awaitUpload waits for the commits so far.
-func (w simWriter) awaitUpload(patience time.Duration) error {
+// FlushAgain waits for the commits so far.
+func (w simWriter) FlushAgain(patience time.Duration) error {
 	m := monitorOf(w.p)
 	var wal dbfile.WALPosition
 	w.do(func() { wal = w.wal })

@@ -306,7 +306,7 @@ func TestSingleHostRestartsWithoutWaitingForAStandby(t *testing.T) {
 	})
 }
 
-// Each clean stop seals the files, and each start continues from their seals.
+// Each clean stop stamps the files, and each start continues from their stamps.
 func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
 	for seed := range seeds(2, 40) {
 		bubble(t, seed, func(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 )
 
 // The simulator runs the shipped role loop of Run in a synctest bubble. This file replaces
-// the bucket and the clocks, and simhost_test.go the interfaces of effects.go.
+// the bucket and the clocks, and simhost_test.go the disk and the writer.
 
 const killTime = 200 * time.Millisecond // from the guard's deadline, which is 200 ms after the end of the lease, to the kill
 

@@ -71,7 +71,7 @@ func Resolve(path string) (string, error) {
 	} else if err == nil && !info.Mode().IsRegular() {
 		return "", errkind.Invalid("%s is %w: name a file or a directory", path, dbfile.ErrNotDatabase)
 	}
-	if strings.ContainsAny(path, "?#%") {
+	if !Replicable(path) {
 		return "", errkind.Invalid("Litestream cannot open %s: choose a path without ?, # and %%", path)
 	}
 	return path, nil
@@ -97,6 +97,12 @@ func MayWrite(path string) error {
 	}
 	return nil
 }
+
+// MaxMembers is the number of databases that a directory can have. Each has a Litestream process.
+const MaxMembers = 100
+
+// Replicable reports whether Litestream can open a file with that path or name.
+func Replicable(path string) bool { return !strings.ContainsAny(path, "?#%") }
 
 // RootOf returns the directory whose catalog is at path, or "" for any other file.
 func RootOf(path string) string {

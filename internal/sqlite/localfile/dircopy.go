@@ -60,7 +60,7 @@ func (c *DirectoryCopy) Restore(ctx context.Context, database string, p replica.
 // each runs f on all databases at once.
 func (c *DirectoryCopy) each(f func(e dbfile.Entry, m *FileCopy) error) error {
 	var all errgroup.Group
-	all.SetLimit(parallelDownloads)
+	all.SetLimit(parallelFiles)
 	for _, e := range c.entries {
 		if m := c.members[e.Name]; m != nil {
 			all.Go(func() error { return f(e, m) })

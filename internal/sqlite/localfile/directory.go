@@ -51,6 +51,18 @@ func (d *Directory) managed() []string {
 	return slices.DeleteFunc(d.databases(), func(name string) bool { return !d.isManaged(name) })
 }
 
+// sealable adds the new databases that a primary would replicate, and so unseal. d may be nil.
+func (d *Directory) sealable() []string {
+	if d == nil {
+		return nil
+	}
+	names := slices.DeleteFunc(d.databases(), func(name string) bool { return !layout.Replicable(name) })
+	if len(names) > layout.MaxMembers {
+		return d.managed()
+	}
+	return names
+}
+
 // MemberFile returns a database of the directory, without its state directory and its replica.
 func (d *Directory) MemberFile(name string) *File {
 	path := filepath.Join(d.root, name)

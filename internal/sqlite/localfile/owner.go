@@ -11,12 +11,17 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
+
+// parallelFiles is the number of a directory's databases that change at once.
+const parallelFiles = 16
 
 // lockPatience is how long a stop waits for another program's write transaction.
 const lockPatience = 5 * time.Second
@@ -79,11 +84,17 @@ func (o *Owner) CarryOutAll(ctx context.Context, r plan.Request) error {
 		return nil
 	}
 	defer o.releaseWrites()
-	var failures []error
-	for _, name := range o.Directory.managed() {
-		err := o.Directory.withMember(dbfile.Entry{Name: name}, func(m *File) error { return m.CarryOut(ctx, r) })
-		failures = append(failures, err)
+	names := o.Directory.sealable()
+	failures := make([]error, len(names))
+	var members errgroup.Group
+	members.SetLimit(parallelFiles)
+	for i, name := range names {
+		members.Go(func() error {
+			failures[i] = o.Directory.withMember(dbfile.Entry{Name: name}, func(m *File) error { return m.CarryOut(ctx, r) })
+			return nil
+		})
 	}
+	_ = members.Wait()
 	err := o.CarryOut(ctx, r) // the others are sealed although one has failed
 	return errors.Join(append(failures, err)...)
 }

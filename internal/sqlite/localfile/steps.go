@@ -67,7 +67,8 @@ func (c *change) observe() (f plan.File, err error) {
 		return f, err
 	}
 	header, _ := dbfile.ReadHeader(c.Path) // a file without one is no database
-	f.Backup, f.Fenced = header.Rollback || header.Copied, dbfile.IsFenced(c.Path)
+	isNew := c.isMember() && c.Dir.LastEpoch() == 0
+	f.Backup, f.Fenced = !isNew && (header.Rollback || header.Copied), dbfile.IsFenced(c.Path)
 	f.Vouched = c.Dir.Updating || layout.Exists(c.Dir.Path(statedir.EndFile))
 	return f, nil
 }

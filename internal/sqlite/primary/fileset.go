@@ -25,7 +25,6 @@ import (
 
 const (
 	scanPeriod = 250 * time.Millisecond
-	maxMembers = 100 // each has a Litestream process
 
 	// deleteAfter is how long a database's path must stay empty. A file that appears there sooner
 	// is what an application makes of a database that a script has removed.
@@ -163,8 +162,8 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 		if !found && (known[name].Name == "" || info == nil) || slices.ContainsFunc(seen, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
 			continue
 		}
-		if seen = append(seen, info); len(members)+len(seen) > maxMembers {
-			err = fmt.Errorf("a directory can have %d databases", maxMembers)
+		if seen = append(seen, info); len(members)+len(seen) > layout.MaxMembers {
+			err = fmt.Errorf("a directory can have %d databases", layout.MaxMembers)
 		}
 		if err != nil && before[name].cause == nil && !errors.Is(err, dbfile.ErrIncomplete) {
 			s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -39,7 +39,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 	parent := s.monitor.p
 	if info, err := os.Lstat(parent.Directory.MemberFile(name).Path); err != nil {
 		return nil, err
-	} else if !info.Mode().IsRegular() || strings.ContainsAny(name, "?#%") {
+	} else if !info.Mode().IsRegular() || !layout.Replicable(name) {
 		return nil, errors.New("it must be a regular file whose name has no ?, # or %")
 	} else if known.Name == "" && dbfile.HasDeletedWAL(parent.Directory.MemberFile(name).Path) {
 		return nil, errors.New("its -wal file was deleted while in use: restart the application")

@@ -117,10 +117,13 @@ func (p *Primary) uploadLastCommits(why ending, patience time.Duration) (plan.Re
 	}
 	err := p.writer.Flush(patience)
 	reports.Wait()
-	if err != nil || !request.LocksWriters() {
+	if err != nil || !request.Seals() {
 		return request, err
 	}
-	return request, p.writer.FlushLocked(patience)
+	if request.LocksWriters() { // sooner, a checkpoint that is due would wait for its busy timeout
+		p.writer.LockOthers()
+	}
+	return request, p.writer.FlushAgain(patience)
 }
 
 // keepsOtherWriter reports whether another program has a file open for writing. Before a seal, a cron job gets a moment to end.
@@ -181,9 +184,8 @@ func (p *Primary) Flush(patience time.Duration) error {
 	return cmp.Or(p.awaitUploads(ctx, patience), marked)
 }
 
-// FlushLocked keeps other programs from committing until the seal, and uploads what they have committed since flush.
-// Taking the locks before flush would make a checkpoint that is due wait for its busy timeout.
-func (p *Primary) FlushLocked(patience time.Duration) error {
+// LockOthers keeps other programs from committing until the seal.
+func (p *Primary) LockOthers() {
 	var all []*Primary
 	if p.Directory == nil { // only holdfast writes to a catalog
 		all = append(all, p)
@@ -196,6 +198,10 @@ func (p *Primary) FlushLocked(patience time.Duration) error {
 			file.Log.Warn("cannot keep other programs from writing", "error", err)
 		}
 	}
+}
+
+// FlushAgain uploads what was committed since Flush, if anything.
+func (p *Primary) FlushAgain(patience time.Duration) error {
 	if p.monitor.hasLastCommits() {
 		return nil
 	}

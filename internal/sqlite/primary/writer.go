@@ -33,10 +33,11 @@ type Writer interface {
 	Spawn() (*child.Process, error)
 	// Flush gives up after patience without progress.
 	Flush(patience time.Duration) error
-	// FlushLocked follows flush before a seal. It uploads again, and lets no later commit in.
-	FlushLocked(patience time.Duration) error
+	// These two follow Flush before a seal.
+	LockOthers()
+	FlushAgain(patience time.Duration) error
 	Close()
-	// These two follow close.
+	// These two follow Close.
 	HasOtherWriter() bool
 	CheckpointedRevision() int64 // of the file without its WAL
 }

@@ -27,10 +27,10 @@ const (
 type Request struct {
 	Planned bool `json:"planned"` // fail rather than lose a commit
 
-	Replaces  uint64          // the epoch whose owner may be running; any later one has won a race
+	Replaces  uint64          `json:"-"` // the epoch whose owner may be running; any later one has won a race
 	automatic bool            // the observer asks, not a person
-	Caller    context.Context // ends if the person gives up; may be nil
-	Reply     chan Reply
+	Caller    context.Context `json:"-"` // ends if the person gives up; may be nil
+	Reply     chan Reply      `json:"-"`
 }
 
 type Reply struct {
