@@ -132,14 +132,14 @@ func (m *Monitor) uploadFault(bucketWorks bool) error {
 }
 
 // resign stops the primary so that a standby takes over.
-func (p *Primary) resign(cause error) error {
+func (p *Primary) resign(ctx context.Context, cause error) error {
 	p.Log.Error("giving up the primary role", "reason", cause)
 	// Only this host has the commits that it can no longer upload. With its file intact, it should resume.
 	if err := p.shutDown(ending{unfit: true, resigned: !errors.Is(cause, statedir.ErrLost)}); err != nil {
 		p.Log.Error("handover incomplete", "error", err)
 	}
 	if errors.Is(cause, dbfile.ErrReplaced) {
-		return errors.Join(fmt.Errorf("%w: %w", ErrResigned, cause), p.BecomeStandby(context.Background()))
+		return errors.Join(fmt.Errorf("%w: %w", ErrResigned, cause), p.BecomeStandby(ctx))
 	}
 	return fmt.Errorf("%w: %w", ErrResigned, cause)
 }

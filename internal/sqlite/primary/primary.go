@@ -147,7 +147,7 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 		case <-p.Lease.Done():
 			return p.leaseEnded()
 		case cause := <-p.monitor.unfit:
-			return p.resign(cause)
+			return p.resign(ctx, cause)
 		case <-report:
 			p.reportReady(t)
 		case <-probationEnd:
