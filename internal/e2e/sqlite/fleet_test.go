@@ -27,6 +27,7 @@ type fleet struct {
 	command  func(*host) string // replaces the application
 	token    string
 	flags    []string
+	program  string // of a release, for the hosts that are added from now on
 }
 
 func (s *site) fleet(files ...string) *fleet {
@@ -38,6 +39,7 @@ func (s *site) fleet(files ...string) *fleet {
 // add prepares a host, but does not start it. Its db is the first file.
 func (f *fleet) add() *host {
 	h := f.host()
+	h.program = f.program
 	h.env = append(h.env, "COMMIT_LOG="+f.log)
 	disk := filepath.Dir(h.db)
 	if f.diskMB > 0 {

@@ -43,6 +43,14 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 2 && os.Args[1] == "serve" {
 		serve(os.Args[2:])
 	}
+	if len(os.Args) > 5 && os.Args[1] == "foreign" {
+		err := runForeignWriter(os.Args[2], os.Args[3], os.Args[4], os.Args[5:])
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "foreign writer:", err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
 	if len(os.Args) != 3 || os.Args[1] != "write" {
 		os.Exit(m.Run())
 	}

@@ -26,7 +26,8 @@ var guards = []guard{
 	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
 	{"pooled clients keep their backends", []string{"e2e/proxy.TestProxy/own_backends"}},
 	{"pooled clients share no session state", []string{"e2e/proxy.TestProxy/pool/isolation", "e2e/proxy.TestProxy/pool/equals_direct"}},
-	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition", "e2e/sqlite.TestSecondFailure", "e2e/sqlite.TestDirectoryFailsOverTogether"}},
+	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition", "e2e/sqlite.TestSecondFailure", "e2e/sqlite.TestDirectoryFailsOverTogether",
+		"e2e/sqlite.TestForeignWritersLoseNothing"}},
 	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},
 }
 

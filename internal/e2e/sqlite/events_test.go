@@ -1,0 +1,125 @@
+package sqlite
+
+import (
+	"database/sql"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+)
+
+func nothing() {}
+
+// powerCut silences and kills a host. powerOn makes its state directory look as after a reboot.
+func (f *fleet) powerCut(h *host) (powerOn func()) {
+	h.filter(func(*http.Request) bool { return h.swallow() })
+	h.kill()
+	return func() {
+		state := h.db + "-holdfast"
+		if len(f.files) > 1 {
+			state = h.beside(".holdfast/catalog.db-holdfast").db
+		}
+		if present(state) && os.Rename(state, state+".old") == nil {
+			_ = exec.CommandContext(f.Context(), "cp", "-a", state+".old", state).Run() // the disk may be full
+			_ = os.RemoveAll(state + ".old")
+		}
+		h.reconnect()
+		f.launch(h)
+	}
+}
+
+// transaction keeps a transaction open on a host's file, as a forgotten shell does.
+func transaction(h *host, mode, query string) (end func()) {
+	db, _ := sql.Open("sqlite", "file:"+h.db+"?_pragma=busy_timeout(5000)&mode="+mode)
+	db.SetMaxOpenConns(1)
+	_, _ = db.ExecContext(h.Context(), query) // on a standby, it may meet a restore
+	return func() { _ = db.Close() }
+}
+
+// events are what happens to a host. Each returns what ends it.
+var events = map[string]func(f *fleet, h *host) (undo func()){
+	"power cut": (*fleet).powerCut,
+	"deploy":    func(f *fleet, h *host) func() { h.stop(); f.launch(h); return nothing },
+	"deploy to all": func(f *fleet, _ *host) func() {
+		for _, h := range f.hosts {
+			h.stop()
+			f.launch(h)
+			f.commit()
+		}
+		return nothing
+	},
+	"handover": func(f *fleet, h *host) func() {
+		if h.isPrimary() {
+			h = f.primaryFirst()[1]
+		}
+		f.handOver(h)
+		return nothing
+	},
+	"failing application": func(f *fleet, h *host) func() { // a bad version, which is rolled back
+		h.stop()
+		f.command = func(h *host) string { return "timeout 2 " + f.application(h) + "; exit 7" }
+		f.launch(h)
+		f.command = nil
+		f.ready()
+		h.try("promote", f.path(h), "--planned")
+		h.exits(2, "exit status 7")
+		f.launch(h)
+		return nothing
+	},
+	"full disk": func(_ *fleet, h *host) func() { return h.fill() },
+	"stray writer": func(_ *fleet, h *host) func() {
+		transaction(h, "rwc", "PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS cron (x); INSERT INTO cron VALUES (1)")()
+		return nothing
+	},
+	"stray reader": func(_ *fleet, h *host) func() { return transaction(h, "ro", "BEGIN; SELECT count(*) FROM t") },
+	"rm of the file": func(f *fleet, h *host) func() {
+		f.check(os.Remove(h.db))
+		return nothing
+	},
+	"rm of the journals": func(_ *fleet, h *host) func() {
+		_, _ = os.Remove(h.db+"-wal"), os.Remove(h.db+"-shm")
+		return nothing
+	},
+	"rm of the directory": func(_ *fleet, h *host) func() {
+		_ = os.RemoveAll(filepath.Dir(h.db)) // running programs may create files meanwhile
+		return nothing
+	},
+	"rm of the state": func(_ *fleet, h *host) func() {
+		_, _ = os.RemoveAll(h.db+"-holdfast"), os.RemoveAll(h.beside(".holdfast").db)
+		return nothing
+	},
+	"cp over the file": func(f *fleet, h *host) func() {
+		f.copyFiles(f.host().insert("development").db, h.db)
+		return nothing
+	},
+	"mv over the file": func(f *fleet, h *host) func() {
+		f.copyFiles(f.host().insert("development").db, h.db+".tmp")
+		f.check(os.Rename(h.db+".tmp", h.db))
+		return nothing
+	},
+	"partition": func(_ *fleet, h *host) func() {
+		h.filter(func(*http.Request) bool { return h.swallow() })
+		return h.reconnect
+	},
+	"bucket outage": func(f *fleet, _ *host) func() { f.outage(8*time.Second, nothing); return nothing },
+	"slow bucket": func(_ *fleet, h *host) func() {
+		h.filter(func(*http.Request) bool { time.Sleep(400 * time.Millisecond); return true })
+		return h.reconnect
+	},
+}
+
+// eventFates says what an event may do to the commits of its time. The other events may lose none.
+var eventFates = map[string]fate{
+	"power cut":           inKeptFile,
+	"full disk":           inKeptFile,
+	"partition":           inKeptFile,
+	"bucket outage":       inKeptFile,
+	"slow bucket":         inKeptFile,
+	"rm of the state":     inKeptFile,
+	"rm of the file":      destroyed,
+	"rm of the journals":  destroyed,
+	"rm of the directory": destroyed,
+	"cp over the file":    destroyed,
+	"mv over the file":    destroyed,
+}
