@@ -1,12 +1,9 @@
 package sqlite
 
 import (
-	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -98,40 +94,14 @@ func (g *group) checkOneWriter() {
 	}
 }
 
-// keptFiles returns the host's kept files, and downloads of those that any host moved to the bucket.
-func (h *host) keptFiles() (kept []string) {
-	h.Helper()
-	h.await("at most three kept files", func() bool {
-		kept, _ = filepath.Glob(h.db + ".old-*[0-9]")
-		return len(kept) <= 3
-	})
-	b, err := bucket.Open(h.Context(), h.s3.Options("app"))
-	h.check(err)
-	objects, err := b.List(h.Context(), "holdfast/kept/", "")
-	h.check(err)
-	dir := h.TempDir()
-	for _, o := range objects {
-		body, err := b.Get(h.Context(), o.Key)
-		h.check(err)
-		data, err := io.ReadAll(body)
-		h.check(errors.Join(err, body.Close()))
-		h.check(os.WriteFile(filepath.Join(dir, path.Base(o.Key)), data, 0o600))
-	}
-	moved, _ := filepath.Glob(filepath.Join(dir, "*[0-9]"))
-	return append(kept, moved...)
-}
-
 // keeps requires that every acknowledged row is in the winner's file or in one that the host kept.
 func (h *host) keeps(winner *host) {
 	h.Helper()
-	rows := winner.rows()
-	for _, file := range h.keptFiles() {
-		rows += (&host{site: h.site, db: file}).rows()
-	}
-	present := map[string]bool{}
-	for value := range strings.FieldsSeq(rows) {
-		present[value] = true
-	}
+	h.await("at most three kept files", func() bool {
+		kept, _ := filepath.Glob(h.db + ".old-*[0-9]")
+		return len(kept) <= 3
+	})
+	present := setOf(winner.rows() + h.keptRows(h))
 	for _, value := range h.acked() {
 		if !present[value] {
 			h.Fatalf("acknowledged row %s is nowhere", value)

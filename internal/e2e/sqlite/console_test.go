@@ -34,13 +34,18 @@ func (c console) write(value string) error {
 	return err
 }
 
-func (c console) isFenced() {
+// onlyReads requires that the console is refused a write, and can still read.
+func (c console) onlyReads() {
 	c.Helper()
-	if err := c.write("lost"); err == nil {
-		c.Error("a write to the old file was acknowledged")
-	}
-	if rows := values(c.db); strings.Contains(rows, "before") {
-		c.Error("the console reads the old file")
+	c.requireSealError(c.write("lost"))
+	c.sees("before")
+}
+
+func (c console) sees(value string) {
+	c.Helper()
+	rows := values(c.db)
+	if !setOf(rows)[value] {
+		c.Fatalf("the console reads %q, want %s", rows, value)
 	}
 }
 
@@ -54,22 +59,19 @@ func TestDeployWithAnOpenConsole(t *testing.T) {
 			hosts := f.start(2)
 			a, b := hosts[0], hosts[1]
 			a.answers("/health", 200, `"failover_ready":true`)
-			console := a.console()
+			console, files := a.console(), f.statFiles()
 			a.stop()
-			console.isFenced()
+			console.onlyReads()
+			a.refusesWrites()
 			b.logged("lossless=true")
 			b.receives("before")
 
-			f.launch(a).receives(f.commit().value)
-			console.isFenced()
-			if kept, _ := filepath.Glob(a.db + ".old-*"); len(kept) > 0 {
-				t.Errorf("a file without commits of its own was kept: %q", kept)
-			}
-			// The console's own process would use the fenced index for that file.
-			read := exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), a.db+".replicated", "SELECT value FROM t")
-			if rows, err := read.CombinedOutput(); !strings.Contains(string(rows), "before") {
-				t.Errorf("the kept file gives %q: %v", rows, err)
-			}
+			later := f.commit().value
+			f.launch(a).receives(later)
+			console.onlyReads()
+			console.sees(later)
+			a.keepsNothing()
+			f.requireSameFiles(files)
 		})
 	}
 }
@@ -105,9 +107,7 @@ func deployBesideAWriter(t *testing.T, outside func(a *host, uploading <-chan st
 			b.logged("lossless=true")
 			f.launch(a)
 			f.ready()
-			if kept, _ := filepath.Glob(a.db + ".old-*"); len(kept) > 0 {
-				t.Errorf("a file without commits of its own was kept: %q", kept)
-			}
+			a.keepsNothing()
 		})
 	}
 }
@@ -245,13 +245,16 @@ func TestConsoleWorksAgainWhenItsHostResumes(t *testing.T) {
 	hosts := f.start(2)
 	a, b := hosts[0], hosts[1]
 	a.answers("/health", 200, `"failover_ready":true`)
-	console := a.console()
+	used, unused := a.console(), a.console()
 	b.kill()
 	a.stop()
-	console.isFenced()
+	used.onlyReads()
 	f.launch(a).healthy()
-	f.check(console.write("after"))
-	f.launch(b).receives("after")
+	f.check(unused.write("after"))
+	used.onlyReads() // a connection that has read the seal must reconnect
+	a.insert("reconnected")
+	f.launch(b).receives("reconnected")
+	b.receives("after")
 }
 
 func TestConsoleOutlastsARestartOfTheOnlyHost(t *testing.T) {

@@ -26,6 +26,10 @@ func isUpload(r *http.Request, level string) bool {
 	return r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/000"+level+"/")
 }
 
+func isDownload(r *http.Request) bool {
+	return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, ".ltx")
+}
+
 // file waits for a file of the current epoch in a directory bucket, and returns the last one.
 func (h *host) file(level int) (path string) {
 	h.Helper()
@@ -170,7 +174,7 @@ func TestOneLostRequest(t *testing.T) {
 		"heartbeat": func(r *http.Request) bool {
 			return r.Method == http.MethodPut && strings.Contains(r.URL.Path, "heartbeats")
 		},
-		"download": func(r *http.Request) bool { return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, ".ltx") },
+		"download": isDownload,
 		"listing":  func(r *http.Request) bool { return r.URL.Query().Has("prefix") },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -135,10 +135,16 @@ func TestConsoleOnAStandby(t *testing.T) {
 			t.Fatalf("the console reads %q, and the primary has %q", got, a.rows())
 		}
 	}
-	_, err = console.ExecContext(t.Context(), "INSERT INTO t (value) VALUES ('stray')")
-	s.check(err)
-	b.logged("was modified")
+	_, err = console.ExecContext(t.Context(), "INSERT INTO t (value) VALUES ('refused')")
+	s.requireSealError(err)
+	b.tamper("stray").logged("was modified")
 	a.insert("d")
 	b.receives("d")
+	b.kept(".modified").has("a b c stray ")
+	got := values(console)
+	if got != "a b c d " {
+		t.Errorf("after the repair, the console reads %q", got)
+	}
+	b.refusesWrites()
 	b.has("a b c d ")
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -36,6 +37,7 @@ type receiver struct {
 	events []string // "STATE KIND"
 	loud   []string // those that are more than information
 	texts  string
+	all    []notify.PayloadEvent
 }
 
 func (s *site) receiver(more string) *receiver {
@@ -65,6 +67,7 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 			}
 		}
 		r.texts += p.Text
+		r.all = append(r.all, p.Events...)
 	}
 }
 
@@ -350,7 +353,7 @@ func TestWriteToAStandbyIsTold(t *testing.T) {
 	s := onDirectory(t)
 	r := s.receiver("")
 	s.host().insert("a").replicate("--notify", r.file).healthy()
-	b := s.host().follow("--notify", r.file).healthy().insert("stray")
+	b := s.host().follow("--notify", r.file).healthy().refusesWrites().tamper("stray")
 	r.hears("event standby_modified")
 	b.kept(".modified").has("a stray ")
 }
@@ -444,12 +447,16 @@ func TestOpenTransactionAfterAHandoverIsTold(t *testing.T) {
 	f.replicated()
 	a.stop()
 	f.await("b's promotion", b.isPrimary)
-	migration := a.open("rw")
+	migration := a.refusesWrites().unseal().open("rw")
 	defer func() { _ = migration.Close() }()
 	_, err := migration.ExecContext(t.Context(), "BEGIN IMMEDIATE; INSERT INTO t (value) VALUES ('migrated')")
 	a.check(err)
-	f.launch(a)
+	f.launch(a).answers("/health", 503, "no_role").answers("/health", 503, "end the write transaction")
+	_, err = migration.ExecContext(t.Context(), "COMMIT")
+	a.check(err)
 	r.hears("event standby_modified")
+	f.ready()
+	a.refusesWrites().kept(".old-*[0-9]").receives("migrated")
 }
 
 func TestWriteAfterAHandoverIsTold(t *testing.T) {
@@ -467,14 +474,51 @@ func TestWriteAfterAHandoverIsTold(t *testing.T) {
 			f.launch(a)
 			f.ready()
 			b.stop()
-			b.insert("migrated")
+			b.refusesWrites().unseal().insert("migrated")
 			f.await("a's promotion", a.isPrimary)
 			f.launch(b)
 			r.hears("event standby_modified")
 			f.ready()
+			b.kept(".old-*[0-9]").receives("migrated")
 			if n := len(slices.DeleteFunc(r.received(), func(e string) bool { return e != "event standby_modified" })); n != 1 {
 				t.Errorf("got %q, want one message about the write on b", r.received())
 			}
 		})
+	}
+}
+
+// The new primary of a handover dies while the only other host restores its small database.
+func TestOutageDuringARestoreIsAnIncident(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	r := f.notifying("")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	var blocked atomic.Bool
+	a.filter(func(r *http.Request) bool {
+		if !isDownload(r) || !strings.Contains(r.URL.Path, replica.Dir(2)) {
+			return true
+		}
+		blocked.Store(true)
+		return a.swallow()
+	})
+	f.handOver(b)
+	f.await("the restore", blocked.Load)
+	b.kill()
+	a.answers("/health", 503, "no_primary")
+	r.hears("firing no_primary")
+	a.answers("/health", 503, "standby_stalled")
+	time.Sleep(notify.Gather + notify.Interval) // for a message about that
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	outage := slices.IndexFunc(r.all, func(e notify.PayloadEvent) bool { return e.Kind == "no_primary" })
+	if r.all[outage].Severity != notify.Critical {
+		t.Errorf("the outage is not critical: %+v", r.all[outage])
+	}
+	for _, e := range r.all[outage:] {
+		if e.Planned != "" && (e.Kind == "no_primary" || e.Kind == "standby_stalled") {
+			t.Errorf("during the outage, this counts as planned: %+v", e)
+		}
 	}
 }

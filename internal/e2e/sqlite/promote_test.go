@@ -16,6 +16,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
+// unsealedStop is what promote says of a primary that uploaded every commit and stayed writable.
+const unsealedStop = "stopped and uploaded every commit. Its file was not sealed, so anything written there since is missing."
+
 // pair starts a primary with a writing application, and a standby that has some of its rows.
 func (s *site) pair(flags ...string) (a, b *host) {
 	a, b = s.host(), s.host()
@@ -44,10 +47,11 @@ func TestPlannedHandoverAndBack(t *testing.T) {
 		t.Fatalf("%+v", p)
 	}
 	a.exits(4, "superseded by epoch 2")
+	a.refusesWrites().hasAllOf(a)
 	b.answers("/primary", 200, "").hasAllOf(a)
 
 	a.follow("--rejoin").receives(b.writes())
-	a.healthy().kept(".old-*[0-9]").hasAllOf(a)
+	a.healthy().keepsNothing().hasAllOf(a)
 	a.run(0, "Nothing was lost", "promote", a.db, "--planned")
 	a.hasAllOf(b)
 	s.restored().has(a.rows())
@@ -87,7 +91,7 @@ func TestCaseLitestream224OldPrimaryReturns(t *testing.T) {
 		third.follow(third.writer()).receives(fresh)
 		comeBack()
 		old.exits(4, "superseded")
-		old.receives("diverged")
+		old.refusesWrites().receives("diverged")
 		old.hasAllOf(old)
 		got := s.restored().rows()
 		if !strings.HasPrefix(next.rows(), got) || !strings.Contains(got, safe+" ") || !strings.Contains(got, fresh+" ") || strings.Contains(got, "diverged") {
@@ -209,22 +213,22 @@ func TestFailedPlannedHandoverLosesNothing(t *testing.T) {
 }
 
 func TestHandoverWithAConnectionOutsideExec(t *testing.T) {
-	for mode, want := range map[string]struct {
-		code int
-		text string
-	}{"rw": {4, "outside --exec"}, "ro": {0, "Nothing was lost"}} {
+	for _, mode := range []string{"rw", "ro"} {
 		t.Run(mode, func(t *testing.T) {
 			s := onDirectory(t)
 			a := s.host().insert("a").replicate("--exec", "sleep 100").healthy()
 			b := s.host().follow().healthy()
-			worker := a.open(mode)
-			defer func() { _ = worker.Close() }()
-			values(worker) // connects
-			if b.run(want.code, want.text, "promote", b.db, "--planned"); want.code != 0 {
-				a.logged("resuming as the primary")
-				a.answers("/primary", 200, `"epoch":1`)
-				b.receives("a")
-			}
+			worker := console{a, a.open(mode)}
+			defer func() { _ = worker.db.Close() }()
+			worker.sees("a")
+			b.run(0, "Nothing was lost", "promote", b.db, "--planned")
+			s.requireSealError(worker.write("lost"))
+			a.exits(4, "superseded")
+
+			b.insert("b")
+			a.follow("--rejoin").receives("b")
+			worker.sees("b")
+			a.keepsNothing().has("a b ")
 		})
 	}
 }
@@ -238,7 +242,7 @@ func TestPromoteStoppedAndDamagedStandby(t *testing.T) {
 	data, err := os.ReadFile(b.db)
 	s.check(err)
 	s.check(os.WriteFile(b.db, []byte(strings.Replace(string(data), "precious", "bit-rot!", 1)), 0o600))
-	b.run(0, "Nothing was lost", "promote", b.db, "--exec", "true")
+	b.run(0, unsealedStop, "promote", b.db, "--exec", "true")
 	b.kept(".modified").has("bit-rot! ")
 	s.restored().has("precious ")
 }

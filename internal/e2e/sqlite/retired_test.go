@@ -27,12 +27,12 @@ func TestOnlyAChangedFileIsKeptAfterAHandover(t *testing.T) {
 		f.await("b's promotion", b.isPrimary)
 		f.launch(a)
 		f.ready()
-		a.kept(".replicated")
+		a.keepsNothing()
 
 		b.stop()
 		edited := f.host()
 		f.copyFiles(b.db, edited.db)
-		edited.insert("edited").exec("PRAGMA journal_mode=DELETE")
+		edited.unseal().insert("edited").exec("PRAGMA journal_mode=DELETE")
 		f.check(os.Rename(edited.db, b.db))
 		f.await("a's promotion", a.isPrimary)
 		f.launch(b)
@@ -41,7 +41,7 @@ func TestOnlyAChangedFileIsKeptAfterAHandover(t *testing.T) {
 	})
 }
 
-func TestReaderOfAStoppedPrimaryLeavesNoDatedFile(t *testing.T) {
+func TestReaderOfAStoppedPrimaryLeavesNoKeptFile(t *testing.T) {
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a := hosts[0]
@@ -51,8 +51,12 @@ func TestReaderOfAStoppedPrimaryLeavesNoDatedFile(t *testing.T) {
 		defer func() { _ = reader.Close() }()
 		values(reader)
 		f.await("b's promotion", hosts[1].isPrimary)
-		f.launch(a).logged("following")
-		a.kept(".replicated")
+		later := f.commit().value
+		f.launch(a).receives(later)
+		if !setOf(values(reader))[later] {
+			f.Error("the reader does not see the new primary's commits")
+		}
+		a.keepsNothing()
 	})
 }
 
@@ -107,4 +111,5 @@ func TestNewDatabaseOnAFormerPrimaryIsToldDespiteARestart(t *testing.T) {
 	f.launch(a).logged("following")
 	a.stop()
 	r.hears("event standby_modified")
+	a.beside("new.db").kept(".old-*[0-9]").has("new ")
 }

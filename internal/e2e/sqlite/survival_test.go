@@ -92,12 +92,20 @@ func TestSecondFailure(t *testing.T) {
 	f.diskMB = 32
 	hosts := f.start(2)
 	a, b := hosts[0], hosts[1]
-	for round := range 3 {
-		b.insert("cron")
-		f.await("a new copy", func() bool { return strings.Count(b.output(), "was modified") > round })
+	b.refusesWrites()
+	strays := []string{"stray1", "stray2", "stray3"}
+	for _, value := range strays {
+		b.tamper(value).logged("was modified")
+		f.await("the repair", func() bool { rows := setOf(b.rows()); return !rows[value] && rows[f.commits()[0].value] })
 		b.receives(f.commit().value)
 	}
-	b.kept(".modified*")
+	b.kept(".modified").receives("stray3")
+	kept := setOf(f.keptRows(b))
+	for _, value := range strays {
+		if !kept[value] {
+			t.Errorf("commit %s is in no kept file", value)
+		}
+	}
 
 	b.stop()
 	a.run(3, "ALARM failover_not_ready", "status", f.url)
