@@ -79,12 +79,17 @@ func (f *fleet) restoredByLitestream() *host {
 	return h
 }
 
-// HOLDFAST_SQLITE_MB=1000 measures it with a large database.
-func TestDeployUploadsLittle(t *testing.T) {
-	megabytes := 8
-	if n, err := strconv.Atoi(os.Getenv("HOLDFAST_SQLITE_MB")); err == nil {
-		megabytes = n
+// ballastMB is the size of the database in a measurement. HOLDFAST_SQLITE_MB=1000 makes it large.
+func ballastMB() int {
+	megabytes, err := strconv.Atoi(os.Getenv("HOLDFAST_SQLITE_MB"))
+	if err != nil {
+		return 8
 	}
+	return megabytes
+}
+
+func TestDeployUploadsLittle(t *testing.T) {
+	megabytes := ballastMB()
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
 			if layout != "file" {

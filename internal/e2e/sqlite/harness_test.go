@@ -139,6 +139,7 @@ type host struct {
 	env         []string
 	program     string                                   // of a release; empty for today's
 	route       atomic.Pointer[func(*http.Request) bool] // false drops the request
+	downloaded  atomic.Int64                             // bytes of all answers from the S3 server
 
 	cmd    *exec.Cmd
 	exited chan struct{}
@@ -163,12 +164,25 @@ func (s *site) host() *host {
 		if pass := h.route.Load(); pass != nil && !(*pass)(r) {
 			panic(http.ErrAbortHandler)
 		}
-		forward.ServeHTTP(w, r)
+		forward.ServeHTTP(countingWriter{w, &h.downloaded}, r)
 	}))
 	s.Cleanup(proxy.Close)
 	h.env = slices.Concat(h.env, s.s3.Env(), []string{"AWS_ENDPOINT_URL=" + proxy.URL})
 	return h
 }
+
+type countingWriter struct {
+	http.ResponseWriter
+	bytes *atomic.Int64
+}
+
+func (w countingWriter) Write(p []byte) (int, error) {
+	w.bytes.Add(int64(len(p)))
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap lets the proxy flush.
+func (w countingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (h *host) filter(pass func(*http.Request) bool) { h.route.Store(&pass) }
 func (h *host) disconnect()                          { h.filter(func(*http.Request) bool { return false }) }
