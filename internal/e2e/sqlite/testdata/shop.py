@@ -1,9 +1,13 @@
-"""A Django project in one file. $DATABASES lists its files in $STORAGE, and GET /add/NAME writes to each."""
+"""A Django project in one file. $DATABASES lists its files in $STORAGE, and GET /add/NAME writes to each.
+
+The management command `job NAME` does the same, as a cron job would. It prints each database's alias after the commit.
+"""
 import os
 import sys
 
+import django
 from django.conf import settings
-from django.core.management import execute_from_command_line
+from django.core.management import BaseCommand, execute_from_command_line
 from django.http import HttpResponse
 from django.urls import path
 
@@ -35,10 +39,25 @@ def count(request, name):
     return HttpResponse(str(sum(Group.objects.using(alias).filter(name=name).count() for alias in aliases)))
 
 
+class Job(BaseCommand):
+    def add_arguments(self, parser):
+        parser.add_argument("name")
+
+    def handle(self, name, **options):
+        from django.contrib.auth.models import Group
+
+        for alias in aliases:
+            Group.objects.using(alias).create(name=name)
+            print(alias, flush=True)
+
+
 urlpatterns = [path("add/<name>", add), path("count/<name>", count)]
 
 if sys.argv[1] == "migrate":
     for alias in aliases:
         execute_from_command_line(sys.argv + ["--database", alias])
+elif sys.argv[1] == "job":
+    django.setup()
+    Job().run_from_argv(sys.argv)
 else:
     execute_from_command_line(sys.argv)
