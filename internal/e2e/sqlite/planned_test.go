@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
-	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -172,7 +171,8 @@ func (y *history) play(random *rand.Rand, events map[string]func(*history, []*ho
 func TestPlannedHistories(t *testing.T) {
 	eachSeed(t, 2, func(t *testing.T, seed uint64) {
 		random := rand.New(rand.NewPCG(seed, 98))
-		f := onS3(t, s3test.Start).fleet(fourFiles[:1+seed%2]...)
+		f := onDirectory(t).fleet(fourFiles[:1+seed%2]...)
+		f.flags = []string{"--fence-after", "20s"} // a lease that is lost on a busy machine would be a fault
 		f.promises = seed/4%2 == 1
 		f.startLarge(2+int(seed/2%2), min(int(seed%3), 1)*2) // large enough for a base, or not
 		f.withForeignWriters().play(random, plannedEvents, func() { f.ready(); f.replicated() })

@@ -71,7 +71,7 @@ func TestStopSealsUnlessNoStandbyCanTakeOver(t *testing.T) {
 			}
 
 			if name != "running standby" {
-				b.follow().receives("a")
+				b.follow().answers("/health", 503, `"role":"standby"`).receives("a")
 			}
 			var p struct{ Lossless, Sealed bool }
 			s.check(json.Unmarshal(b.run(0, "", "promote", b.db, "--planned", "--json"), &p))
@@ -164,6 +164,7 @@ func TestStartAfterACrashSealsWithoutTheBucket(t *testing.T) {
 				start := func() *host { return a.start(command, f.path(a), f.url, "--exec", f.application(a)) }
 				start().healthy()
 				f.replicated()
+				f.await("every database in the bucket", func() bool { return layout == "file" || len(a.status().Files) == len(files) })
 				a.kill()
 				a.insert("unreplicated").filter(func(*http.Request) bool { return a.swallow() })
 				awaitReady := a.notifySocket()
@@ -181,6 +182,25 @@ func TestStartAfterACrashSealsWithoutTheBucket(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The primary dies before its catalog lists a new database.
+func TestStartAfterACrashSealsANewDatabase(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...)
+	a := f.launch(f.add()).healthy()
+	a.kill()
+	added := a.beside("new.db").insert("new")
+	a.disconnect()
+	awaitReady := a.notifySocket()
+	f.launch(a)
+	awaitReady()
+	added.refusesWrites()
+	a.reconnect()
+	a.healthy().logged("replicating file=new.db")
+	added.insert("after")
+	a.stop()
+	f.restoredDirectory().beside("new.db").has("new after ")
 }
 
 func TestOnlyHostStaysWritableWhileItWaitsForTheBucket(t *testing.T) {
