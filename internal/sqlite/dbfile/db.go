@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
 )
@@ -240,7 +241,22 @@ func (d *DB) PrepareWrites() error {
 
 // Mark durably records the epoch in the file and raises its revision. It releases a pin.
 func (d *DB) Mark(database string, epoch uint64) error {
-	return d.write(func() error { return d.mark(database, epoch) })
+	return d.write(func() error {
+		d.interruptWriter()
+		return d.briefly(func() error { return d.mark(database, epoch) })
+	})
+}
+
+// interruptWriter waits a while for another program's transaction to end. It then keeps that program's
+// next one out until it sleeps in its busy handler, so that this connection has its turn.
+func (d *DB) interruptWriter() {
+	if _, err := d.WAL(); err != nil || !d.Writer().Open {
+		return
+	}
+	if retryBusy(busyTimeout, func() error { return seizeWriteLock(d.index, unix.F_RDLCK) }) == nil {
+		time.Sleep(5 * time.Millisecond)
+		_ = lock(d.index, unix.F_UNLCK, writeLock, 1) // it cannot fail on an open file
+	}
 }
 
 // mark raises the revision above any seen, even if the tables were reset. The caller holds d.mu.

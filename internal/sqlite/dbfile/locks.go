@@ -40,6 +40,19 @@ func retryBusy(patience time.Duration, try func() error) error {
 	return ErrLocked
 }
 
+// seizeWriteLock tries for about 50 ms. A batch job frees the lock only for microseconds between two
+// transactions, which SQLite's busy handler and time.Sleep would both miss.
+func seizeWriteLock(index *os.File, kind int16) (err error) {
+	const tries = 1000
+	for range tries {
+		if err = lock(index, kind, writeLock, 1); !isBusy(err) {
+			break
+		}
+		_ = unix.Nanosleep(&unix.Timespec{Nsec: 1}, nil) // the kernel rounds it up to about 50 µs
+	}
+	return err
+}
+
 // lockFile takes SQLite's exclusive lock. While it is busy, the pending lock keeps new connections out.
 func lockFile(database *os.File) error {
 	if err := lock(database, unix.F_WRLCK, pendingByte, 2); err != nil {

@@ -139,7 +139,7 @@ func (l *WriteLock) try() (err error) {
 	if err := joinIndex(l.index, l.path); err != nil {
 		return err
 	}
-	return lock(l.index, unix.F_WRLCK, writeLock, 1)
+	return seizeWriteLock(l.index, unix.F_WRLCK)
 }
 
 // hasWALConnections tells connections that keep their shared lock from readers in rollback mode, which end by themselves.
