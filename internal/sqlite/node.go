@@ -157,7 +157,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	if n.Automatic {
 		defer routine.Background(ctx, n.Tidy)()
 	}
-	n.reportStarted()
+	defer routine.Background(ctx, n.reportStartedWithRole)()
 	err = role(n)
 	n.Notices.TellCrashLoop(ctx)
 	return err
@@ -208,6 +208,19 @@ func (n *node) reportStarted() {
 	if n.options.Started != nil {
 		n.options.Started()
 	}
+}
+
+// reportStartedWithRole holds back an application that holdfast does not start, which could not write if it met the seal.
+func (n *node) reportStartedWithRole(ctx context.Context) {
+	const patience = 15 * time.Second
+	hasRole := func() bool {
+		h := n.CurrentHealth()
+		return h.Ready || h.Role == replica.RoleStandby
+	}
+	for began := time.Now(); n.Exec == "" && !hasRole() && time.Since(began) < patience && wait.Sleep(ctx, 20*time.Millisecond); {
+		continue
+	}
+	n.reportStarted()
 }
 
 func (n *node) follow(ctx context.Context) error { return standby.Run(ctx, n.Host, n.promotions) }

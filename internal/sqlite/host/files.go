@@ -29,8 +29,13 @@ func (n *Host) BecomeStandby(ctx context.Context) error {
 }
 
 // SealAtStart keeps other programs from writing to a file that may no longer be the primary's.
+// A worker that has outlived holdfast would stay read-only, so the bucket then gets a second to show that the host is alone.
 func (n *Host) SealAtStart(ctx context.Context) {
-	if err := n.Disk.CarryOut(ctx, plan.Request{Event: plan.Start, Supervised: n.Exec != "", Force: n.Force}); err != nil {
+	r := plan.Request{Event: plan.Start, Supervised: n.Exec != "", Force: n.Force}
+	if r.Supervised && n.Dir.SealAtStart && n.HasWriter() {
+		r.Standbys = n.standbysWithin(time.Second)
+	}
+	if err := n.Disk.CarryOut(ctx, r); err != nil {
 		n.Log.Warn("cannot keep other programs from writing", "error", err)
 	}
 }

@@ -52,8 +52,10 @@ func (n *Host) SendReports(ctx context.Context) {
 }
 
 // Standbys says whether another host may take over. It asks the bucket, because a deploy has just restarted the standbys.
-func (n *Host) Standbys() plan.Standbys {
-	ctx, cancel := context.WithTimeout(context.Background(), replica.RequestTimeout)
+func (n *Host) Standbys() plan.Standbys { return n.standbysWithin(replica.RequestTimeout) }
+
+func (n *Host) standbysWithin(patience time.Duration) plan.Standbys {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	nodes, err := n.Replica.Nodes(ctx)
 	if err != nil {

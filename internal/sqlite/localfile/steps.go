@@ -68,7 +68,8 @@ func (c *change) observe() (f plan.File, err error) {
 	}
 	header, _ := dbfile.ReadHeader(c.Path) // a file without one is no database
 	isNew := c.isMember() && c.Dir.LastEpoch() == 0
-	f.Backup, f.Fenced = !isNew && (header.Rollback || header.Copied), dbfile.IsFenced(c.Path)
+	isCopy := header.Copied && layout.FileSize(c.Path+"-wal") == 0 // until its first checkpoint, a primary's own file has that header too
+	f.Backup, f.Fenced = !isNew && (header.Rollback || isCopy), dbfile.IsFenced(c.Path)
 	f.Vouched = c.Dir.Updating || layout.Exists(c.Dir.Path(statedir.EndFile))
 	return f, nil
 }
@@ -166,6 +167,7 @@ func (d *File) unseal() error {
 	}
 	d.Log.Info("unsealed the database", "path", d.Path)
 	if dbfile.HasWriter(d.Path) {
+		d.owner.addSealReaders(dbfile.WriteOpeners(d.Path))
 		d.Log.Warn("another program has the database open: if it has read the sealed file, it cannot write until it reconnects", "path", d.Path)
 	}
 	return nil

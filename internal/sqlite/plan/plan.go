@@ -33,10 +33,10 @@ type Request struct {
 	Event      Event
 	Supervised bool // holdfast starts and stops the application
 	Force      bool // a person has declared the file the newest state
+	Standbys   Standbys
 
 	// These describe a Stop.
 	Yielding    bool // another host is taking over, or has the right to
-	Standbys    Standbys
 	OtherWriter bool // another program keeps the file open for writing
 	Watched     bool // the file was the primary's own until it was closed
 
@@ -153,7 +153,7 @@ func seal(f File) Step {
 }
 
 func start(r Request, f File) Step {
-	mayBeReplaced := f.Role == Primary && f.SealAtStart && r.Supervised && !f.Backup
+	mayBeReplaced := f.Role == Primary && f.SealAtStart && r.Standbys != NoStandby && r.Supervised && !f.Backup
 	if f.Fenced || !r.Force && (f.isCopy() || mayBeReplaced) {
 		return seal(f)
 	}

@@ -57,6 +57,7 @@ func TestSteps(t *testing.T) {
 	}{
 		"start after a crash":            {Request{Event: Start, Supervised: true}, crashed, 0, []Step{Seal}},
 		"the same without --exec":        {Request{Event: Start}, crashed, 0, nil},
+		"the same on the only host":      {Request{Event: Start, Supervised: true, Standbys: NoStandby}, crashed, 0, nil},
 		"the same with --force":          {Request{Event: Start, Supervised: true, Force: true}, crashed, 0, nil},
 		"restart of a single host":       {Request{Event: Start, Supervised: true}, primary, 0, nil},
 		"start of a released standby":    {Request{Event: Start}, File{Content: dbfile.Writable, Role: Standby}, 0, []Step{Seal}},

@@ -28,8 +28,13 @@ func (m *Monitor) tendDatabase() {
 	}
 	_, err := m.p.DB.Marker()
 	locker := m.p.DB.ExclusiveLocker()
+	var sealReader string
+	if m.p.Exec == "" && !m.p.isMember() { // otherwise the application has started since, and that is only a console
+		sealReader = m.p.SealReader()
+	}
 	var salt uint64
 	m.update(func() {
+		m.usage.sealReader = sealReader
 		if m.schemaErr = nil; errors.Is(err, dbfile.ErrCorrupt) {
 			m.schemaErr = err
 		}

@@ -33,6 +33,8 @@ type usage struct {
 	suspect, locker int // process IDs
 	locked          time.Time
 
+	sealReader string // a process that connected while the file was sealed
+
 	writer               dbfile.Transaction
 	begun, written, seen time.Time // when it was first seen, last seen to write (plus its busy time since), and last seen
 	inherited            bool      // the last run ended with the alarm, and the lock has not been free since
@@ -92,6 +94,9 @@ func (u *usage) raise(h *health.Health, now time.Time) {
 			holder = fmt.Sprint("process ", u.writer.PID)
 		}
 		h.Raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
+	}
+	if u.sealReader != "" {
+		h.Raise(replica.AlarmUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write: restart it", u.sealReader))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
 		h.Raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))
