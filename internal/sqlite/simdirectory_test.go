@@ -38,7 +38,7 @@ type row struct {
 	deleted   bool         // with its database
 }
 
-// realDisk is the shipped localDisk on a disk that can be full.
+// realDisk is the shipped host.LocalDisk on a disk that can be full.
 type realDisk struct {
 	host.LocalDisk
 	b *boot

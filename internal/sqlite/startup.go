@@ -147,7 +147,7 @@ func (n *node) refuseStranger(v plan.Verdict, e plan.Evidence, h replica.History
 	return nil
 }
 
-// requireNewest fails unless the files have everything that the bucket does. It returns errChanged once it has given a truncated one up.
+// requireNewest fails unless the files have everything that the bucket does. It returns host.ErrChanged once it has given a truncated one up.
 func (n *node) requireNewest(ctx context.Context, v plan.Verdict, e plan.Evidence, latest replica.Point) error {
 	if v == plan.Truncated && n.Exec != "" {
 		n.Log.Warn("local file lost commits that the bucket has")

@@ -40,7 +40,7 @@ type Health struct {
 	flaky   error         // the last failure, from when brief ones have added up until the deficit is gone
 }
 
-// State is appHealth at one moment.
+// State is Health at one moment.
 type State struct {
 	Exits    replica.Exits
 	started  bool

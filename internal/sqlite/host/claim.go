@@ -34,7 +34,7 @@ func (n *Host) SupersededBy(e *replica.Epoch) error {
 }
 
 // RequireDown watches the heartbeat of e until it has expired, and fails if the owner is running.
-// It waits for an owner that is starting or stopping, and then returns errChanged.
+// It waits for an owner that is starting or stopping, and then returns ErrChanged.
 func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 	if e == nil || e.Instance == n.Dir.Owner.Instance { // we hold that instance's lock
 		return nil

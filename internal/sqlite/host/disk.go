@@ -43,7 +43,7 @@ type Disk interface {
 type StandbyCopy interface {
 	Usable() bool
 	CheckFile(ctx context.Context, always bool) error
-	LastVerified() time.Time // when checkFile last read every page
+	LastVerified() time.Time // when CheckFile last read every page
 	Advance(ctx context.Context, limit uint64) error
 	// Enter moves a file that is at the base of an epoch into that epoch.
 	Enter(epoch uint64) error

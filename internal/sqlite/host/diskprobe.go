@@ -27,7 +27,7 @@ type DiskProbe struct {
 }
 
 // Result starts a new test if the last one began more than rest ago, and waits up to patience for it.
-// It returns the newest result, or errDiskHung.
+// It returns the newest result, or ErrDiskHung.
 func (p *DiskProbe) Result(test func() error, rest, patience time.Duration) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

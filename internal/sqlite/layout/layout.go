@@ -36,7 +36,7 @@ var (
 // StateSuffix turns a database's path into that of its state directory.
 const StateSuffix = "-holdfast"
 
-// A kept file is named DB.LABEL. Most have a datedLabel.
+// A kept file is named DB.LABEL. Most have a DatedLabel.
 const (
 	ReplicatedLabel = "replicated" // of earlier releases; has no commits of its own
 	ModifiedLabel   = "modified"   // the latest copy of a standby's file that another program changed

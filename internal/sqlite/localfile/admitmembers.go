@@ -123,7 +123,7 @@ func (d *File) memberEvidence(entry dbfile.Entry, catalog plan.Evidence) plan.Ev
 	return e
 }
 
-// admitMember applies admit to one file. It returns errStale for one that only lost the end of its WAL.
+// admitMember applies admit to one file. It returns ErrStale for one that only lost the end of its WAL.
 func (d *File) admitMember(ctx context.Context, entry dbfile.Entry, catalog plan.Evidence) error {
 	e := d.memberEvidence(entry, catalog)
 	if err := d.inspect(ctx, &e); err != nil {

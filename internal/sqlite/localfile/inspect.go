@@ -102,7 +102,7 @@ func (d *File) RecordOverwrite() {
 
 func (d *File) WasOverwritten() bool { return layout.Exists(d.Dir.Path(statedir.OverwrittenFile)) }
 
-// AdviseOn gives a refusal of requireEqual the next step that fits the verdict. It returns other results unchanged.
+// AdviseOn gives a refusal of RequireEqual the next step that fits the verdict. It returns other results unchanged.
 func (d *File) AdviseOn(v plan.Verdict, different error) error {
 	switch {
 	case !errors.Is(different, errkind.ErrRefused):

@@ -85,7 +85,7 @@ type Tenure struct {
 	Epoch     *replica.Epoch
 	txid      uint64                     // 0 for a new epoch
 	previous  replica.Heartbeat          // of an epoch that resumes
-	Bases     map[string]*localfile.Base // of a new epoch; see standbyCopy.bases
+	Bases     map[string]*localfile.Base // of a new epoch; see host.StandbyCopy
 	Exits     replica.Exits              // of the last primary's application
 	Probation bool
 	announced bool // its first heartbeat is stored

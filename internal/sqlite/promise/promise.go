@@ -105,7 +105,7 @@ func Reply(body []byte, token, member string, decide func(epoch uint64) failover
 	}
 }
 
-// Handler serves promiseRoute.
+// Handler serves Route.
 func Handler(answer func(body []byte) (promise []byte, status int)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(io.LimitReader(r.Body, sizeLimit))

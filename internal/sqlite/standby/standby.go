@@ -50,7 +50,7 @@ type Standby struct {
 	claimed uint64 // the epoch of a promotion that is under way
 }
 
-// New opens nothing yet. The caller must call close.
+// New opens nothing yet. The caller must call Close.
 func New(n *host.Host) *Standby {
 	s := &Standby{Host: n, position: n.Dir.Position, current: time.Now()}
 	s.copy = n.Disk.OpenCopy(s.markUnready)

@@ -69,7 +69,7 @@ func (d *Dir) LitestreamPath(ctx context.Context) (string, error) {
 	return descriptorPath(d.socket), nil
 }
 
-// ServeControl answers the commands that callControl sends.
+// ServeControl answers the commands that CallControl sends.
 func (d *Dir) ServeControl(ctx context.Context, routes http.Handler) (stop func(), err error) {
 	bell := d.Path(doorbellFile)
 	_ = os.Remove(d.Path(controlSocket))
