@@ -72,7 +72,7 @@ func (d *Directory) followMembers(ctx context.Context, catalog *change) error {
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		entry := entryNamed(entries, name)
-		includes := func(_ context.Context, p replica.Position) (bool, error) {
+		includes := func(_ context.Context, p replica.Position) (bool, error) { //nolint:unparam // the type is that of Replica.Includes
 			return catalog.commits == plan.InHistory && p == positionOf(entry), nil
 		}
 		err := d.withMember(entry, func(m *File) error {
