@@ -487,38 +487,50 @@ func TestWriteAfterAHandoverIsTold(t *testing.T) {
 	}
 }
 
-// The new primary of a handover dies while the only other host restores its small database.
+// The new primary of a handover dies while the only other host waits for a download of its small database.
 func TestOutageDuringARestoreIsAnIncident(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	f := onS3(t, s3test.Start).fleet("app.db")
-	r := f.notifying("")
-	hosts := f.start(2)
-	a, b := hosts[0], hosts[1]
-	var blocked atomic.Bool
-	a.filter(func(r *http.Request) bool {
-		if !isDownload(r) || !strings.Contains(r.URL.Path, replica.Dir(2)) {
-			return true
-		}
-		blocked.Store(true)
-		return a.swallow()
-	})
-	f.handOver(b)
-	f.await("the restore", blocked.Load)
-	b.kill()
-	a.answers("/health", 503, "no_primary")
-	r.hears("firing no_primary")
-	a.answers("/health", 503, "standby_stalled")
-	time.Sleep(notify.Gather + notify.Interval) // for a message about that
+	for name, c := range map[string]struct{ after, alarm string }{
+		"before it follows": {"stopped", "no_role"},
+		"while it restores": {"restoring", "standby_stalled"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet("app.db")
+			r := f.notifying("")
+			hosts := f.start(2)
+			a, b := hosts[0], hosts[1]
+			var blocked atomic.Bool
+			a.filter(func(r *http.Request) bool {
+				fromNewEpoch := isDownload(r) && strings.Contains(r.URL.Path, replica.Dir(2))
+				if !fromNewEpoch || !strings.Contains(a.output(), "msg="+c.after) {
+					return true
+				}
+				blocked.Store(true)
+				return a.swallow()
+			})
+			f.handOver(b)
+			f.await("the download", blocked.Load)
+			b.kill()
+			a.answers("/health", 503, "no_primary")
+			r.hears("firing no_primary")
+			a.answers("/health", 503, c.alarm)
+			time.Sleep(notify.Gather + notify.Interval) // for a message about that
+			r.requireUnplannedOutage()
+		})
+	}
+}
 
+func (r *receiver) requireUnplannedOutage() {
+	r.Helper()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	outage := slices.IndexFunc(r.all, func(e notify.PayloadEvent) bool { return e.Kind == "no_primary" })
 	if r.all[outage].Severity != notify.Critical {
-		t.Errorf("the outage is not critical: %+v", r.all[outage])
+		r.Errorf("the outage is not critical: %+v", r.all[outage])
 	}
 	for _, e := range r.all[outage:] {
 		if e.Planned != "" && (e.Kind == "no_primary" || e.Kind == "standby_stalled") {
-			t.Errorf("during the outage, this counts as planned: %+v", e)
+			r.Errorf("during the outage, this counts as planned: %+v", e)
 		}
 	}
 }
