@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,10 +36,18 @@ func TestRebootWithoutExec(t *testing.T) {
 			a.shellAnswers(early, selectRows, "ordered")
 			a.start("replicate", f.path(a), f.url)
 			a.answers("/health", 503, "(sqlite3) connected while the file was sealed").answers("/primary", 200, "")
-			a.run(3, "ALARM cannot_write", "status", f.url)
+			a.await("the alarm in status", func() bool { return strings.Contains(fmt.Sprint(a.status()), "cannot_write") })
 			a.shellAnswers(early, insertStale, readonlyError)
 			early(fmt.Sprint(".open ", os.DevNull))
-			a.healthy()
+			a.healthy().stop()
+
+			dashboard := a.idleShell()
+			a.shellAnswers(dashboard, selectRows, "ordered")
+			a.start("replicate", f.path(a), f.url).answers("/health", 503, "connected while the file was sealed")
+			a.await("the end of the alarm beside an application that writes", func() bool {
+				code, _ := a.insert("application").get("/health")
+				return code == http.StatusOK
+			})
 		})
 	}
 }

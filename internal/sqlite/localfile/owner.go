@@ -153,6 +153,13 @@ func (o *Owner) addSealReaders(more []dbfile.Opener) {
 	o.sealReaders = append(o.sealReaders, more...)
 }
 
+// ForgetSealReaders makes SealReader return nothing until the next file is unsealed.
+func (o *Owner) ForgetSealReaders() {
+	o.readersMu.Lock()
+	defer o.readersMu.Unlock()
+	o.sealReaders = nil
+}
+
 // SealReader names a process whose connection is read-only, because it dates from before the file was unsealed. It is empty if there is none.
 func (o *Owner) SealReader() string {
 	o.readersMu.Lock()

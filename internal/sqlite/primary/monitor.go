@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
@@ -42,6 +43,9 @@ type Monitor struct {
 
 	sampling sync.Mutex // keeps the samples in order
 	checks   host.DiskProbe
+
+	tended         dbfile.WALPosition // only tendDatabase uses these two
+	tendedRevision int64
 
 	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
 	mu         sync.Mutex
