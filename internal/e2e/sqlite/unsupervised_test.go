@@ -37,6 +37,8 @@ func TestRebootWithoutExec(t *testing.T) {
 			a.start("replicate", f.path(a), f.url)
 			a.answers("/health", 503, "(sqlite3) connected while the file was sealed").answers("/primary", 200, "")
 			a.await("the alarm in status", func() bool { return strings.Contains(fmt.Sprint(a.status()), "cannot_write") })
+			a.stop()
+			a.start("replicate", f.path(a), f.url).answers("/health", 503, "(sqlite3) connected while the file was sealed")
 			a.shellAnswers(early, insertStale, readonlyError)
 			early(fmt.Sprint(".open ", os.DevNull))
 			a.healthy().stop()

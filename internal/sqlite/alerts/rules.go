@@ -74,7 +74,7 @@ var rules = notify.Rules{
 	replica.AlarmNoRole: recurring(rule(notify.Critical, "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",
 		"Keep its files, and fix the cause in the message. The host keeps trying.")),
 	replica.AlarmUnwritable: rule(notify.Critical, "The application's commits fail, or are not replicated.",
-		"Fix the cause in the message, such as a full disk. `holdfast sqlite run` hands over once a standby is ready."),
+		"Fix the cause in the message. If that is the disk or the file, `holdfast sqlite run` hands over once a standby is ready."),
 	replica.AlarmApplication: recurring(atOnce(rule(notify.Critical, "This loses no commits, but the application does not serve.",
 		"Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host."))),
 	replica.AlarmWriteLock: rule(notify.Critical, "This loses no commits, but no other commit succeeds.",

@@ -9,37 +9,50 @@ import (
 
 // Opener is another process's open file.
 type Opener struct {
-	PID  int
-	link string // in /proc
-	file os.FileInfo
+	Path    string `json:"path"`
+	PID     int    `json:"pid"`
+	FD      int    `json:"fd"`
+	Started string `json:"started"` // tells the process from a later one with its ID
 }
 
 // WriteOpeners lists the other processes that have a file open for writing, as far as /proc shows them to this user.
 func WriteOpeners(path string) (all []Opener) {
-	file, err := os.Stat(path)
-	if err != nil {
-		return nil
-	}
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is valid
 	for _, link := range links {
-		o := Opener{link: link, file: file}
-		_, _ = fmt.Sscanf(link, "/proc/%d/", &o.PID) // the pattern has matched
-		target, _ := os.Readlink(link)               // unlike a stat, this cannot hang on another file system
-		if o.PID != os.Getpid() && filepath.Base(target) == file.Name() && o.IsOpen() {
+		target, _ := os.Readlink(link) // unlike a stat, this cannot hang on another file system
+		if filepath.Base(target) != filepath.Base(path) {
+			continue
+		}
+		o := Opener{Path: path}
+		_, _ = fmt.Sscanf(link, "/proc/%d/fd/%d", &o.PID, &o.FD) // the pattern has matched
+		o.Started = startTime(o.PID)
+		if o.PID != os.Getpid() && o.IsOpen() {
 			all = append(all, o)
 		}
 	}
 	return all
 }
 
+// startTime is in clock ticks since the boot, and empty if the process has ended.
+func startTime(pid int) string {
+	const afterName = 19 // the index of the field
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+	if len(fields) <= afterName {
+		return ""
+	}
+	return fields[afterName]
+}
+
 // IsOpen reports whether the process still has the file open for writing.
 func (o Opener) IsOpen() bool {
-	link, err := os.Lstat(o.link)
-	if err != nil || link.Mode()&0o200 == 0 { // the link's mode is that of the descriptor
+	path := fmt.Sprintf("/proc/%d/fd/%d", o.PID, o.FD)
+	link, err := os.Lstat(path)
+	if err != nil || link.Mode()&0o200 == 0 || startTime(o.PID) != o.Started { // the link's mode is that of the descriptor
 		return false
 	}
-	file, err := os.Stat(o.link)
-	return err == nil && os.SameFile(file, o.file)
+	file, err := os.Stat(path)
+	return err == nil && isAt(file, o.Path)
 }
 
 func (o Opener) String() string {

@@ -37,9 +37,7 @@ type Owner struct {
 
 	offloading sync.Mutex
 	writeLocks map[string]*dbfile.WriteLock // by path, from a primary's last upload until the seal
-
-	readersMu   sync.Mutex
-	sealReaders []dbfile.Opener // had a file open for writing when it was unsealed
+	readersMu  sync.Mutex                   // for the record of sealReaders
 }
 
 // NewOwner returns the owner of a resolved path. The caller locks the state directory.
@@ -145,30 +143,6 @@ func (o *Owner) SealedEnd(ctx context.Context) (replica.Position, bool) {
 		}
 	}
 	return end, true
-}
-
-func (o *Owner) addSealReaders(more []dbfile.Opener) {
-	o.readersMu.Lock()
-	defer o.readersMu.Unlock()
-	o.sealReaders = append(o.sealReaders, more...)
-}
-
-// ForgetSealReaders makes SealReader return nothing until the next file is unsealed.
-func (o *Owner) ForgetSealReaders() {
-	o.readersMu.Lock()
-	defer o.readersMu.Unlock()
-	o.sealReaders = nil
-}
-
-// SealReader names a process whose connection is read-only, because it dates from before the file was unsealed. It is empty if there is none.
-func (o *Owner) SealReader() string {
-	o.readersMu.Lock()
-	defer o.readersMu.Unlock()
-	o.sealReaders = slices.DeleteFunc(o.sealReaders, func(r dbfile.Opener) bool { return !r.IsOpen() })
-	if len(o.sealReaders) == 0 {
-		return ""
-	}
-	return o.sealReaders[0].String()
 }
 
 // HasWriter reports whether another program has one of the files open for writing. None may be open in this process.

@@ -167,8 +167,9 @@ func (d *File) unseal() error {
 	}
 	d.Log.Info("unsealed the database", "path", d.Path)
 	if dbfile.HasWriter(d.Path) {
-		d.owner.addSealReaders(dbfile.WriteOpeners(d.Path))
-		d.Log.Warn("another program has the database open: if it has read the sealed file, it cannot write until it reconnects", "path", d.Path)
+		openers := dbfile.WriteOpeners(d.Path)
+		d.owner.updateSealReaders(openers)
+		d.Log.Warn("another program has the database open: if it has read the sealed file, it cannot write until it reconnects", "path", d.Path, "processes", fmt.Sprint(openers))
 	}
 	return nil
 }

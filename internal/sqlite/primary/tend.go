@@ -46,10 +46,13 @@ func (m *Monitor) tendDatabase() {
 // stuckApplication names a process that has read the seal and may be the application, which holdfast did not start.
 // Another program's commit shows that it is not. revision was read before wal.
 func (m *Monitor) stuckApplication(wal dbfile.WALPosition, revision int64) string {
+	if m.p.Exec != "" {
+		return ""
+	}
 	grew := wal.Salt == m.tended.Salt && wal.Frames > m.tended.Frames
 	othersCommit := grew && m.p.DB.Revision() == m.tendedRevision && m.files == nil // ours and Litestream's raise the revision
 	m.tended, m.tendedRevision = wal, revision
-	if othersCommit || m.p.Exec != "" {
+	if othersCommit {
 		m.p.ForgetSealReaders()
 	}
 	if m.p.isMember() {

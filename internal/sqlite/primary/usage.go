@@ -96,7 +96,7 @@ func (u *usage) raise(h *health.Health, now time.Time) {
 		h.Raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
 	}
 	if u.sealReader != "" {
-		h.Raise(replica.AlarmUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write, and no other program has written since: restart it", u.sealReader))
+		h.Raise(replica.AlarmUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write, and no other program has written since: restart that process", u.sealReader))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
 		h.Raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))

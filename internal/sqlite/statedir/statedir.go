@@ -29,6 +29,8 @@ const (
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
 
+	SealReadersFile = "seal-readers.json"
+
 	// Every release removes these with Litestream's local files, because of their prefix.
 	OverwrittenFile = "epoch-overwritten"
 	StampFile       = "epoch-seal.json"
