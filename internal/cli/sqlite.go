@@ -53,7 +53,7 @@ func newSQLiteRunCmd(env Env) *cobra.Command {
 		Short: "Run an application on one of several hosts, with automatic failover",
 		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys,
 and one of them takes over when the primary stops or dies. Only the primary's file accepts writes.
-A former primary rejoins as a standby, and keeps any commits that were not replicated in DB.old-TIME.
+A former primary rejoins as a standby, and keeps its own commits in DB.old-TIME.
 
 The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
 when the bucket is back. With --peer-address it keeps running while the standbys promise not to take over.
