@@ -36,7 +36,7 @@ func TestReleasedAlarmFiles(t *testing.T) {
 			stopped, cancel := context.WithCancel(t.Context())
 			cancel()
 			w.Run(stopped, 0)
-			if got, want := w.proc.Alarms.Active()[kind], string(r.Read(t, dir+"/"+kind)); got != want || want == "" {
+			if got, want := w.proc.Alarms.Active()[kind], strings.TrimSuffix(string(r.Read(t, dir+"/"+kind)), "\n"); got != want || want == "" {
 				t.Errorf("the alarm %s is %q, want %q", kind, got, want)
 			}
 		})
