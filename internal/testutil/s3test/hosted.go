@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Behaviour is what hosted stores document and the local server lacks. The zero value passes
@@ -42,6 +44,24 @@ type Behaviour struct {
 	OtherRegion bool
 	// Down resets every connection, and those of running downloads.
 	Down bool
+
+	// Latency is added to each request, half on its way there and half on its way back.
+	Latency time.Duration
+	// Stalled holds every request until the stall ends or the client gives up.
+	Stalled bool
+	// EntryCost is the time that a listing needs for each old version or deleted key that it
+	// passes, as in a versioned bucket on Ceph.
+	EntryCost time.Duration
+}
+
+// CephEntryCost is the EntryCost of a real Ceph: 4.8 s for 340,000 entries.
+const CephEntryCost = 14 * time.Microsecond
+
+// Draw sets the latency and the cost of listings for one seeded history. A history is short,
+// so each of its deleted keys stands for many.
+func (b *Behaviour) Draw(r *rand.Rand) {
+	b.Latency = []time.Duration{5 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond}[r.IntN(3)]
+	b.EntryCost = CephEntryCost * time.Duration(1+r.IntN(100))
 }
 
 // Hosted is a proxy that makes a Server behave like a hosted store.
@@ -55,6 +75,9 @@ type Hosted struct {
 	behaviour Behaviour
 	written   map[string]time.Time
 	deleted   map[string]bool
+	entries   map[string]int // of the index of a versioned bucket, by key
+	costliest Listing
+	changed   chan struct{} // closed by the next Change
 	sent      int64
 }
 
@@ -62,14 +85,18 @@ type Hosted struct {
 func (s *Server) Hosted(t testing.TB, b Behaviour) *Hosted {
 	backend, err := url.Parse(s.Endpoint)
 	check(t, err)
-	h := &Hosted{server: s, behaviour: b, written: map[string]time.Time{}, deleted: map[string]bool{}}
+	h := &Hosted{server: s, behaviour: b, written: map[string]time.Time{}, deleted: map[string]bool{}, entries: map[string]int{}, changed: make(chan struct{})}
 	h.proxy = &httputil.ReverseProxy{
 		Rewrite:        func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = backend.Scheme, backend.Host },
-		ModifyResponse: func(r *http.Response) error { r.Body = hostedBody{r.Body, h}; return nil },
+		ModifyResponse: h.answer,
 		ErrorLog:       log.New(io.Discard, "", 0),
 	}
 	front := httptest.NewServer(h)
-	t.Cleanup(func() { front.CloseClientConnections(); front.Close() })
+	t.Cleanup(func() {
+		h.Change(func(b *Behaviour) { b.Stalled = false })
+		front.CloseClientConnections()
+		front.Close()
+	})
 	h.Endpoint = front.URL
 	return h
 }
@@ -86,6 +113,37 @@ func (h *Hosted) Change(edit func(*Behaviour)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	edit(&h.behaviour)
+	close(h.changed)
+	h.changed = make(chan struct{})
+}
+
+// Stall holds every request for d, and returns when the stall has ended.
+func (h *Hosted) Stall(d time.Duration) {
+	h.Change(func(b *Behaviour) { b.Stalled = true })
+	time.Sleep(d)
+	h.Change(func(b *Behaviour) { b.Stalled = false })
+}
+
+// Age gives a key n more old versions. The key need not exist.
+func (h *Hosted) Age(key string, n int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.entries[key] += n
+}
+
+// Listing is a request for a listing, and the old versions and deleted keys that it passed.
+type Listing struct {
+	Prefix, After string
+	Passed        int
+}
+
+// Costliest returns the listing that has passed the most entries since the last call.
+func (h *Hosted) Costliest() Listing {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	l := h.costliest
+	h.costliest = Listing{}
+	return l
 }
 
 // Sent returns the bytes of all response bodies so far.
@@ -96,6 +154,9 @@ func (h *Hosted) Sent() int64 {
 }
 
 func (h *Hosted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !h.delay(r) {
+		panic(http.ErrAbortHandler)
+	}
 	switch status, code := h.judge(r); status {
 	case 0:
 		h.proxy.ServeHTTP(w, r)
@@ -107,6 +168,53 @@ func (h *Hosted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprintf(w, "<Error><Code>%s</Code><Message>injected by the test</Message></Error>", code)
 		}
 	}
+}
+
+// delay holds a request on its way to the store. It reports whether the client still waits.
+func (h *Hosted) delay(r *http.Request) bool {
+	b, changed := h.current()
+	for b.Stalled {
+		select {
+		case <-changed:
+			b, changed = h.current()
+		case <-r.Context().Done():
+			return false
+		}
+	}
+	return wait.Sleep(r.Context(), b.Latency/2+b.EntryCost*time.Duration(h.passed(r.URL.Query())))
+}
+
+func (h *Hosted) current() (Behaviour, <-chan struct{}) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.behaviour, h.changed
+}
+
+// passed counts the old versions and deleted keys from the start of a listing to the end of its prefix.
+func (h *Hosted) passed(query url.Values) int {
+	if !query.Has("list-type") || query.Has("continuation-token") { // the first page pays for all
+		return 0
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	l := Listing{Prefix: query.Get("prefix"), After: query.Get("start-after")}
+	for key, n := range h.entries {
+		if strings.HasPrefix(key, l.Prefix) && key >= l.After { // Ceph also passes the versions of that very key
+			l.Passed += n
+		}
+	}
+	if l.Passed > h.costliest.Passed {
+		h.costliest = l
+	}
+	return l.Passed
+}
+
+// answer delays a response on its way back.
+func (h *Hosted) answer(r *http.Response) error {
+	b, _ := h.current()
+	wait.Sleep(r.Request.Context(), b.Latency/2)
+	r.Body = hostedBody{r.Body, h}
+	return nil
 }
 
 const statusReset = -1
@@ -142,10 +250,14 @@ func (h *Hosted) judge(r *http.Request) (status int, code string) {
 	case query.Has("uploadId"):
 	case r.Method == http.MethodDelete:
 		h.deleted[key] = true
+		h.entries[key] += 2 // the version and its marker
 		delete(h.written, key)
 	case r.Method == http.MethodPut:
 		if b.ReorderWrites && time.Since(h.written[key]) < time.Second {
 			return http.StatusOK, ""
+		}
+		if !h.written[key].IsZero() {
+			h.entries[key]++
 		}
 		h.written[key] = time.Now()
 		delete(h.deleted, key)
