@@ -42,7 +42,7 @@ URL is s3://bucket/prefix or file:///path, one per DB.`,
 		SuggestionsMinimumDistance: 2,
 	}
 	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
-	cmd.AddCommand(newSQLiteUnsealCmd(env))
+	cmd.AddCommand(newSQLiteSyncCmd(env), newSQLiteReloadCmd(env), newSQLiteUnsealCmd(env))
 	return cmd
 }
 
@@ -55,8 +55,8 @@ func newSQLiteRunCmd(env Env) *cobra.Command {
 and one of them takes over when the primary stops or dies. Only the primary's file accepts writes.
 A former primary rejoins as a standby, and keeps its own commits in DB.old-TIME.
 
-The primary kills its application when it cannot reach the bucket for --fence-after, and starts it again
-when the bucket is back. With --peer-address it keeps running while the standbys promise not to take over.
+The primary pauses its application while it has not reached the bucket for --fence-after, which is 70s
+by default until there is a standby. With --peer-address it keeps running while the standbys promise not to take over.
 A primary that cannot commit or replicate hands over. Start the host that has the database first.`,
 		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481
   holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"
@@ -84,7 +84,7 @@ A primary that cannot commit or replicate hands over. Start the host that has th
 func newSQLiteWatchdogCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:    guard.Command,
-		Short:  "Run the application, and kill it at the end of its lease",
+		Short:  "Run the application, and stop it at the end of its lease",
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE:   func(*cobra.Command, []string) error { return guard.Serve(os.Environ()) },

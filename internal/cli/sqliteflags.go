@@ -53,11 +53,11 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
-	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "kill the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
+	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "stop the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
 	flags.DurationVar(&f.StopTimeout, "stop-timeout", host.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
-	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary and /metrics, such as 127.0.0.1:7481")
+	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.notifyFile, "notify", "", notifyFileUsage)
-	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics; required unless --listen is on loopback")
+	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics and /sync; required unless --listen is on loopback")
 }
 
 func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.Options, err error) {

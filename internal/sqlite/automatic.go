@@ -106,7 +106,7 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 	} else {
 		n.Stretched = 0
 	}
-	return n.replicate(ctx)
+	return n.replicateAfter(ctx, h)
 }
 
 // stretchLease fits the default lease to a bucket that is slow twice in a row. After an outage it is not.

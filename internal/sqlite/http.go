@@ -49,6 +49,7 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 	control.HandleFunc("POST "+notifyTestRoute, func(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(n.Notices.Test(r.Context(), n.Dir.Owner.Host))
 	})
+	n.addCommands(control)
 	stopControl, err := n.Dir.ServeControl(ctx, control)
 	if err != nil {
 		stopMonitoring()
@@ -96,14 +97,18 @@ func (n *node) monitoringRoutes() http.Handler {
 	if n.PeerAddress != "" {
 		mux.HandleFunc("POST "+promise.Route, promise.Handler(n.AnswerPromise))
 	}
-	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
-		if !authorized(r) {
-			w.Header().Set("WWW-Authenticate", "Bearer")
-			http.Error(w, "missing or wrong bearer token", http.StatusUnauthorized)
-			return
+	private := func(serve http.HandlerFunc) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			if !authorized(r) {
+				w.Header().Set("WWW-Authenticate", "Bearer")
+				http.Error(w, "missing or wrong bearer token", http.StatusUnauthorized)
+				return
+			}
+			serve(w, r)
 		}
-		metrics.ServeHTTP(w, r)
-	})
+	}
+	mux.Handle("GET /metrics", private(metrics.ServeHTTP))
+	mux.Handle("POST "+syncRoute, private(n.serveSync))
 	return mux
 }
 

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -40,12 +38,9 @@ func (n *node) tellOutage(ctx context.Context) {
 
 // SendTestNotification has the process that manages path send a test message to each of its receivers.
 func SendTestNotification(ctx context.Context, path string) (results []notify.Result, err error) {
-	resolved, err := layout.Resolve(path)
+	resolved, _, err := findManaged(path)
 	if err != nil {
 		return nil, err
-	}
-	if catalog := layout.CatalogOf(filepath.Dir(resolved)); layout.Exists(catalog + layout.StateSuffix) { // a file of a replicated directory
-		resolved = catalog
 	}
 	switch err = statedir.CallControl(ctx, resolved, notifyTestRoute, struct{}{}, &results); {
 	case errors.Is(err, statedir.ErrNotRunning):

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -136,6 +137,9 @@ func (w realWriter) transact() {
 		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.p.Lease})
 		b.lastCommit = walGrowth{b.rows[id], before, layout.FileSize(path + "-wal")}
 	})
+	if err == nil {
+		b.syncAfter(w.p, func() { b.rows[id].confirmed = cmp.Or(b.rows[id].confirmed, time.Now()) })
+	}
 }
 
 // walGrowth is what a commit added to its WAL file.

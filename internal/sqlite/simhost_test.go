@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
@@ -89,7 +90,11 @@ type boot struct {
 	terminate func()       // SIGTERM
 	app       *child.Lease // nil while no application runs
 	killed    time.Time
+	paused    time.Time // zero unless holdfast has paused the application
+	terms     guard.Terms
+	started   int // the application's place in the history
 
+	counted      countedUpload
 	lastCommit   walGrowth
 	savedRoot    string // has what the power cut left, because the code of this boot goes on until it notices
 	console      bool   // a program outside the application has the file open
@@ -193,10 +198,49 @@ func (b *boot) change(f func()) {
 
 // writing reports whether the application runs. The caller holds world.mu.
 func (b *boot) writing() bool {
+	paused := !b.paused.IsZero() && !time.Now().Before(b.paused)
+	return b.alive() && !paused && b.clock() < b.terms.Until+killTime
+}
+
+// alive reports whether the application runs or is paused. The caller holds world.mu.
+func (b *boot) alive() bool {
 	if b.app == nil || !b.killed.IsZero() && !time.Now().Before(b.killed) {
 		return false
 	}
-	return b.clock() < b.app.KillAt()+killTime
+	return b.clock() < b.terms.Until+b.terms.MaxPause+killTime
+}
+
+// signalTime is when a signal that holdfast sends now arrives: a frozen one sends nothing until it wakes. The caller holds world.mu.
+func (b *boot) signalTime() time.Time { return routine.Later(time.Now(), b.frozen) }
+
+// simGuard is the guard of one application.
+type simGuard struct {
+	*boot
+	lease *child.Lease
+	start int // its place in the history
+}
+
+func (g simGuard) Pause() { g.do(func() { g.paused = g.signalTime() }) }
+
+// Permit checks that an application goes on only if no other has started since its pause.
+func (g simGuard) Permit(t guard.Terms) {
+	g.change(func() {
+		if g.app != g.lease || !g.alive() {
+			return
+		}
+		before := g.writing()
+		if t.Resumes != g.terms.Resumes {
+			g.paused = time.Time{}
+		}
+		g.terms = t
+		if before || !g.writing() {
+			return
+		}
+		g.pauses++
+		if g.start != len(g.starts) {
+			g.violate("%s resumes its application after that of %s has started", g.name, g.starts[len(g.starts)-1].host.name)
+		}
+	})
 }
 
 func (b *boot) download(ctx context.Context, p replica.Position) (content image, err error) {
@@ -328,7 +372,7 @@ type simWriter struct {
 func (w simWriter) Check(*primary.Monitor) error { return simDisk{w.boot}.Writable() }
 func (w simWriter) InPlace() error               { return nil }
 func (w simWriter) StartLitestream() (*child.Process, error) {
-	return child.NewProcess(-1, func() {}), nil
+	return child.NewProcess(-1, func() {}, nil), nil
 }
 
 func (simWriter) SyncLitestream(context.Context, bool) (uint64, error) {
@@ -398,6 +442,23 @@ func (w simWriter) StageFirst(e *replica.Epoch, b *localfile.Base) (increment []
 	return increment, nil
 }
 
+func (w simWriter) CarryOver(b replica.Base, e *replica.Epoch) ([]byte, error) {
+	w.mark(e)
+	w.do(func() { w.staged.Epoch = e.Number })
+	return w.StageFirst(e, &localfile.Base{Base: b})
+}
+
+// Secure waits until the monitor counts an upload that has every commit so far.
+func (w simWriter) Secure(ctx context.Context, m *primary.Monitor) error {
+	var head *commit
+	w.do(func() { head = w.db.head })
+	m.UploadNow.Send()
+	return wait.Until(ctx, 5*time.Millisecond, func() (done bool) {
+		w.do(func() { done = w.counted.monitor == m && w.counted.head.includes(head) })
+		return done
+	})
+}
+
 func (w simWriter) Heartbeat(m *primary.Monitor) replica.Heartbeat {
 	beat := m.BasicHeartbeat()
 	w.do(func() { beat.Revision = w.db.marker.Revision })
@@ -415,11 +476,15 @@ func (w simWriter) Replicate(ctx context.Context, m *primary.Monitor) {
 		}
 		m.Confirm(0)
 		var upload stagedUpload
-		w.do(func() { upload = w.stage(m.Position()) })
+		var head *commit
+		w.do(func() { upload, head = w.stage(m.Position()), w.db.head })
 		if upload.data == nil {
+			if _, leaving := w.p.Current(); !leaving {
+				w.do(func() { w.counted = countedUpload{m, head} })
+			}
 			continue
 		}
-		request, cancel := context.WithTimeout(ctx, replica.RequestTimeout)
+		request, cancel := context.WithTimeout(context.WithValue(ctx, uploadKey{}, true), replica.RequestTimeout)
 		err := w.request(request, true, func() {
 			w.store(w.p.Replica.Increment(upload.at).Key, upload.data)
 			if _, leaving := w.p.Current(); !leaving && w.monitor == m { // otherwise the next epoch's parent may be fixed already
@@ -428,7 +493,10 @@ func (w simWriter) Replicate(ctx context.Context, m *primary.Monitor) {
 		})
 		cancel()
 		if err == nil && m.Confirm(upload.at.TXID) {
-			w.do(func() { w.countReplicated(upload.head) })
+			w.do(func() {
+				w.countReplicated(upload.head)
+				w.counted = countedUpload{m, upload.head}
+			})
 		}
 	}
 }
@@ -438,6 +506,11 @@ func (w simWriter) countReplicated(c *commit) {
 	if w.writing() && w.app == w.p.Lease && !w.replicated.includes(c) {
 		w.replicated = c
 	}
+}
+
+type countedUpload struct {
+	monitor *primary.Monitor
+	head    *commit
 }
 
 type stagedUpload struct {
@@ -502,12 +575,23 @@ func (w simWriter) Spawn() (*child.Process, error) {
 		if !w.db.head.includes(w.replicated) {
 			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, monitorOf(w.p).Epoch.Number, w.replicated.number)
 		}
+		if !w.db.head.includes(w.confirmed) {
+			w.violate("%s starts without commit %d, which a sync has confirmed", w.name, w.confirmed.number)
+		}
 	})
-	return w.startApplication(w.p, func() { w.do(w.commit) })
+	return w.startApplication(w.p, func() {
+		var c *commit
+		w.do(func() {
+			w.commit()
+			c = w.db.head
+		})
+		w.syncAfter(w.p, func() { w.confirm(c) })
+	})
 }
 
 // startApplication checks that no other application runs, and then calls transact at its pace.
 func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Process, error) {
+	g, terms := simGuard{boot: b, lease: p.Lease}, p.Lease.Terms()
 	b.change(func() {
 		for _, other := range b.hosts {
 			if other.boot.writing() {
@@ -522,24 +606,24 @@ func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Pro
 		if epoch < previous {
 			b.violate("epoch %d runs after epoch %d", epoch, previous)
 		}
-		if p.Lease.KillAt() == 0 {
+		if terms.Until == 0 {
 			b.violate("%s starts its application without a lease", b.name)
 		}
-		b.app, b.killed, b.starts = p.Lease, time.Time{}, append(b.starts, start{b.simHost, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
+		b.app, b.terms, b.killed, b.paused = p.Lease, terms, time.Time{}, time.Time{}
+		b.starts = append(b.starts, start{b.simHost, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
+		g.start, b.started = len(b.starts), len(b.starts)
 	})
 	b.running.Go(func() {
-		for running, full := true, false; running && wait.Sleep(b.powered, commitEvery); {
-			if b.do(func() { running, full = b.app == p.Lease && b.writing(), b.full }); running && !full {
+		for alive := true; alive && wait.Sleep(b.powered, commitEvery); {
+			var commits bool
+			b.do(func() {
+				alive = b.started == g.start && b.alive()
+				commits = alive && b.writing() && !b.full
+			})
+			if commits {
 				transact()
 			}
 		}
 	})
-	// A frozen holdfast kills nothing until it wakes.
-	return child.NewProcess(0, func() {
-		b.do(func() {
-			if b.killed = time.Now(); b.frozen.After(b.killed) {
-				b.killed = b.frozen
-			}
-		})
-	}), b.powered.Err()
+	return child.NewProcess(0, func() { b.do(func() { b.killed = b.signalTime() }) }, g), b.powered.Err()
 }

@@ -31,9 +31,14 @@ type realWriter struct {
 	litestream *atomic.Int32 // 1 while it runs
 }
 
+func (w realWriter) Replicate(ctx context.Context, m *primary.Monitor) {
+	w.b.do(func() { w.b.monitor = m })
+	w.Writer.Replicate(ctx, m)
+}
+
 func (w realWriter) StartLitestream() (*child.Process, error) {
 	w.litestream.Store(1)
-	return child.NewProcess(-1, func() { w.litestream.Store(0) }), nil
+	return child.NewProcess(-1, func() { w.litestream.Store(0) }, nil), nil
 }
 
 // SyncLitestream stages the new commits, and uploads every staged file that the epoch lacks.

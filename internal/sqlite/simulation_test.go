@@ -16,7 +16,7 @@ import (
 var (
 	healthy       = network{latency: 20 * time.Millisecond}
 	withPromises  = setup{promises: true}
-	withDirectory = setup{directory: true}
+	withDirectory = setup{directory: true, syncs: true}
 )
 
 // faults are the ways in which a route to the bucket breaks.
@@ -160,6 +160,9 @@ func TestRandomFaults(t *testing.T)             { randomFaults(t, seeds(10, 500)
 func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, seeds(10, 500), withPromises) }
 func TestRandomFaultsWithCron(t *testing.T)     { randomFaults(t, seeds(10, 500), setup{cron: true}) }
 func TestRandomFaultsInADirectory(t *testing.T) { randomFaults(t, seeds(1, 40), withDirectory) }
+func TestRandomFaultsWithSyncs(t *testing.T) {
+	randomFaults(t, seeds(4, 300), setup{syncs: true, promises: true})
+}
 
 func (w *world) heal() {
 	w.do(func() {
@@ -181,7 +184,7 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 			if s.directory {
 				w.changeDatabases(victim)
 			}
-			switch pick(15) {
+			switch pick(17) {
 			case 0:
 				victim.powerOff()
 				time.Sleep(w.upTo(10 * time.Second))
@@ -209,6 +212,10 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 				if len(w.hosts) < 4 {
 					w.addHost(promises && pick(2) == 0)
 				}
+			case 11:
+				victim.ageEpoch()
+			case 12:
+				w.running.Go(victim.reload)
 			default:
 				w.heal()
 			}
@@ -324,6 +331,9 @@ func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
 			h.powerOn()
 			w.addHost(false) // it must get every row from the bucket
 			time.Sleep(25 * time.Second)
+			if len(w.writers()) == 0 { // the cut came before the last heartbeat, so the lease of a single host still counts
+				time.Sleep(failover.LongLease)
+			}
 			w.only(t, seed)
 			w.requireSound(t, seed)
 		})

@@ -21,20 +21,31 @@ var errEmptyFile = errors.New("the file is empty")
 
 // replicate becomes the primary, unless another one is running.
 func (n *node) replicate(ctx context.Context) error {
+	h, err := n.Replica.History(ctx)
+	if err != nil {
+		return err
+	}
+	return n.replicateAfter(ctx, h)
+}
+
+// replicateAfter is replicate for a caller that has just read the history.
+func (n *node) replicateAfter(ctx context.Context, h replica.History) error {
 	for tries := 1; ; tries++ {
-		if err := n.tryReplicate(ctx); !errors.Is(err, host.ErrChanged) || tries == 5 {
+		err := n.tryReplicate(ctx, h)
+		if !errors.Is(err, host.ErrChanged) || tries == 5 {
+			return err
+		}
+		if h, err = n.Replica.History(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-func (n *node) tryReplicate(ctx context.Context) error {
-	h, err := n.Replica.History(ctx)
-	if err == nil && h.Newest == nil {
-		err = n.Replica.CheckUnused(ctx)
-	}
-	if err != nil {
-		return err
+func (n *node) tryReplicate(ctx context.Context, h replica.History) error {
+	if h.Newest == nil {
+		if err := n.Replica.CheckUnused(ctx); err != nil {
+			return err
+		}
 	}
 	if err := n.recoverLostCatalog(ctx, h); err != nil {
 		return err
@@ -182,7 +193,7 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e plan.Ev
 		if e.Beat, err = n.Replica.Heartbeat(ctx, h.Current); err != nil {
 			return e, latest, err
 		}
-		if latest, err = n.Replica.Resolve(ctx, h.Current, time.Time{}); errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
+		if latest, err = n.Replica.Latest(ctx, h.Current, e.Beat); errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
 			if latest = (replica.Point{}); h.Current.Node == n.Dir.Node && (e.Beat.TXID > 0 || errors.Is(err, replica.ErrDamaged)) {
 				n.Notices.FoundDamageAtStart(err)
 			}

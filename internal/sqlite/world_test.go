@@ -31,6 +31,7 @@ type network struct {
 	latency                  time.Duration
 	refuse, hang, writesOnly bool
 	loseReplies              bool          // of writes, which take effect
+	onlyUploads              bool          // those of Litestream pass, and every other request hangs
 	late                     time.Duration // a write that hangs arrives up to this much later
 }
 
@@ -50,6 +51,11 @@ type world struct {
 	replicated *commit              // the last one that reached an open epoch, or that its primary counted, while its application ran
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
 	violations []string
+
+	syncs         bool    // the application syncs after each commit
+	confirmed     *commit // the last one for which that has succeeded
+	confirmations int
+	pauses        int // of applications that went on afterwards
 
 	cron, brokenSeals, alwaysBases bool          // see setup
 	outside, refused               int           // commits of other programs than the application
@@ -92,6 +98,7 @@ type setup struct {
 	promises, directory bool
 	cron                bool // a job on each host keeps committing
 	brokenSeals         bool // and does so despite a seal
+	syncs               bool
 	alwaysBases         bool // no promotion of an abstract file uploads a snapshot
 }
 
@@ -99,6 +106,7 @@ func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
 	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
+	w.syncs = s.syncs
 	if s.directory {
 		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
 	}
@@ -186,6 +194,9 @@ func (w *world) writers() (all []*simHost) {
 	return all
 }
 
+// uploadKey marks the context of a request by Litestream.
+type uploadKey struct{}
+
 // request delays a request, and runs effect if and when it reaches the bucket.
 func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 	thaw := func() {
@@ -199,6 +210,7 @@ func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 	if b.do(func() { n = b.network }); n.writesOnly && !write {
 		n = network{latency: n.latency}
 	}
+	n.hang = n.hang || n.onlyUploads && ctx.Value(uploadKey{}) == nil
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()

@@ -65,6 +65,7 @@ type Notifications struct {
 	outageAt      time.Time // when this host last knew of a bucket outage
 	handoverAt    time.Time // when this host last became the primary as planned
 	damageAt      time.Time
+	interruptedAt time.Time // when an interruption was last told
 }
 
 // heardPeer is a record, and when it was written by this host's clock.
@@ -131,6 +132,22 @@ func (s *Notifications) FoundDamage(cause error) {
 			s.notifier.Tell(replicaDamage(s.Dir.Owner.Host, now, cause), true)
 		}
 	})
+}
+
+// Interrupted tells of an interruption. Of the brief pauses that a flaky bucket causes, it tells one in crashLoopRepeat.
+func (s *Notifications) Interrupted(i Interruption) {
+	s.update(func() {
+		if i.Resumed && time.Since(s.interruptedAt) < crashLoopRepeat {
+			return
+		}
+		s.interruptedAt = time.Now()
+		s.notifier.Tell(interruption(s.Dir.Owner.Host, i), true)
+	})
+}
+
+// HasTold reports whether this host has told of an alarm, and not yet of its end.
+func (s *Notifications) HasTold(alarm string) bool {
+	return s != nil && slices.ContainsFunc(s.notifier.Report().Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
 }
 
 // FoundDamageAtStart tells only once, because a host that is refused tries again.

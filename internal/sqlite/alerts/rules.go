@@ -17,6 +17,7 @@ const (
 	kindPrimaryChanged = "primary_changed"
 	kindReplicaDamaged = "replica_damaged"
 	kindStandbyChanged = "standby_modified"
+	kindInterrupted    = "application_interrupted"
 )
 
 const plannedDeploy = "deploy"
@@ -93,6 +94,8 @@ var rules = notify.Rules{
 		"Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.")),
 	kindStandbyChanged: atOnce(rule(notify.Warning, "That change is not in the application's database.",
 		"Find the program, such as a migration, and run it on the primary. Take the rows that you need from the kept file. If nothing has written, check the disk. "+plan.RollbackHint)),
+	kindInterrupted: atOnce(rule(notify.Critical, "This loses no commits by itself, but the application does not serve.",
+		"Check the network, the credentials and the store's status page. `holdfast sqlite status` shows where the application runs once the bucket is back.")),
 	kindStandbyDown: rule(notify.Warning, "This loses no commits. There is one standby fewer.",
 		"Check the host, and start holdfast there. It rejoins by itself.", replica.AlarmApplication),
 }
@@ -145,6 +148,30 @@ func primaryChange(p failover.Promotion, host string) notify.Fault {
 func replicaDamage(host string, at time.Time, cause error) notify.Fault {
 	f := newFault(kindReplicaDamaged, host, "", fmt.Sprintf("at %s, files in the bucket were found missing or changed: %v", at.UTC().Format(time.TimeOnly+" MST"), cause))
 	f.Key, f.Event = fmt.Sprint(kindReplicaDamaged, "/", at.Unix()), true
+	return f
+}
+
+// Interruption is a time for which the application could not run, because its lease had expired.
+type Interruption struct {
+	Began   time.Time
+	Length  time.Duration // so far
+	Resumed bool
+	Killed  bool
+}
+
+func interruption(host string, i Interruption) notify.Fault {
+	what := "is paused"
+	if i.Resumed {
+		what = fmt.Sprintf("was paused for %.1f s", i.Length.Seconds())
+	} else if i.Killed {
+		what = "was stopped"
+	}
+	f := newFault(kindInterrupted, host, "", fmt.Sprintf("the application on %s %s, because the bucket had not renewed its lease by %s", host, what, i.Began.UTC().Format(time.TimeOnly+" MST")))
+	f.Key, f.Event = fmt.Sprint(kindInterrupted, "/", i.Began.Unix()), true
+	if i.Resumed {
+		f.Severity, f.Meaning = notify.Warning, "Nothing was lost, and the application serves again."
+		f.Action = "Check the store's status page. With standbys, --peer-address keeps the application running while the bucket stalls."
+	}
 	return f
 }
 

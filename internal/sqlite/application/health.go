@@ -35,6 +35,8 @@ type Health struct {
 	checked  bool      // it has a health URL
 	answered time.Time // zero until the first answer
 	cause    error     // of the last failed check
+	paused   bool
+	resumed  time.Time
 
 	deficit time.Duration // by which the failures before the last answer outlast the answers
 	flaky   error         // the last failure, from when brief ones have added up until the deficit is gone
@@ -44,7 +46,7 @@ type Health struct {
 type State struct {
 	Exits    replica.Exits
 	started  bool
-	serving  bool  // it has started, and has answered at least once
+	Serving  bool  // it has started, and has answered at least once
 	Starting bool  // it has yet to answer for the first time
 	Silence  error // it has not answered for too long
 }
@@ -62,8 +64,8 @@ func (a *Health) State(now time.Time) State {
 	if !a.running {
 		return s
 	}
-	s.serving, s.Exits = !s.Starting, a.exits.After(now.Sub(a.started))
-	limit, quiet := silenceLimit, now.Sub(routine.Later(a.started, a.answered))
+	s.Serving, s.Exits = !s.Starting, a.exits.After(now.Sub(a.started))
+	limit, quiet := silenceLimit, now.Sub(routine.Later(a.resumed, routine.Later(a.started, a.answered)))
 	if s.Starting {
 		limit = firstAnswerLimit
 	}
@@ -79,7 +81,10 @@ func (a *Health) State(now time.Time) State {
 func (a *Health) record(now time.Time, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	switch quiet := now.Sub(a.answered); {
+	if a.paused {
+		return
+	}
+	switch quiet := now.Sub(routine.Later(a.resumed, a.answered)); {
 	case err == nil:
 		if a.cause != nil && !a.answered.IsZero() {
 			a.deficit += quiet - answerPoll
@@ -111,7 +116,7 @@ func (a *Health) Ended(failure error) {
 
 // Amend turns the health of the replication into that of the service.
 func (s State) Amend(h *health.Health) {
-	h.Writable, h.Looping = h.Writable && s.serving, s.Exits.Looping()
+	h.Writable, h.Looping = h.Writable && s.Serving, s.Exits.Looping()
 	if s.Starting {
 		h.WaitingFor = "the application to answer --health-url"
 	} else if !s.started {
@@ -127,8 +132,18 @@ func (a *Health) Begin(exits replica.Exits, checked bool) {
 	a.update(func() { a.exits, a.checked = exits, checked })
 }
 
-// Launched records the start of the run.
-func (a *Health) Launched() { a.update(func() { a.running, a.started = true, time.Now() }) }
+// Launched records the start of a run.
+func (a *Health) Launched() {
+	a.update(func() {
+		a.running, a.started = true, time.Now()
+		a.answered, a.cause, a.deficit, a.flaky = time.Time{}, nil, 0, nil
+	})
+}
+
+// Suspend leaves a pause out of the checks of the health URL.
+func (a *Health) Suspend(paused bool) {
+	a.update(func() { a.paused, a.resumed, a.cause = paused, time.Now(), nil })
+}
 
 // RanBriefly reports whether an exit without an error now counts as a failure under `run`.
 func (a *Health) RanBriefly() bool {
@@ -144,7 +159,7 @@ func (a *Health) Watch(ctx context.Context, url string, settled routine.Signal) 
 		err := askHealth(ctx, url)
 		a.record(time.Now(), err)
 		pause = firstAnswerPoll
-		if s := a.State(time.Now()); s.serving || s.Silence != nil {
+		if s := a.State(time.Now()); s.Serving || s.Silence != nil {
 			settle()
 			pause = answerPoll
 		}

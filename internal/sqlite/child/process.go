@@ -1,4 +1,4 @@
-// Package child starts and stops the application and Litestream, and holds the lease at whose end the application dies.
+// Package child starts and stops the application and Litestream, and holds the lease without which the application does not run.
 package child
 
 import (
@@ -30,13 +30,20 @@ type Process struct {
 	once   sync.Once
 
 	// Only the application has these.
-	extend   func(until time.Duration)
+	guarded  Guarded
 	Survived bool // a descendant could not be killed; valid after stop
 }
 
-// NewProcess stands for a process that this package has not started, as in the simulator. stop calls kill.
-func NewProcess(pid int, kill func()) *Process {
-	p := &Process{PID: pid, exited: make(chan struct{}), extend: func(time.Duration) {}}
+// Guarded is an application under its guard.
+type Guarded interface {
+	Pause()
+	Permit(guard.Terms)
+}
+
+// NewProcess stands for a process that this package has not started, as in the simulator. Stop calls kill.
+// app is nil for Litestream.
+func NewProcess(pid int, kill func(), app Guarded) *Process {
+	p := &Process{PID: pid, exited: make(chan struct{}), guarded: app}
 	p.end = func(context.Context, time.Duration) {
 		kill()
 		close(p.exited)
@@ -50,7 +57,7 @@ func StartApplication(spec guard.Spec) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Process{PID: app.PID, exited: make(chan struct{}), extend: app.Extend}
+	p := &Process{PID: app.PID, exited: make(chan struct{}), guarded: app}
 	p.end = func(ctx context.Context, grace time.Duration) { p.Survived = !app.Stop(ctx, grace) }
 	go func() {
 		p.Err = app.Wait()
@@ -102,6 +109,16 @@ func (p *Process) Done() <-chan struct{} {
 		return nil
 	}
 	return p.exited
+}
+
+// Exited reports whether Done is closed.
+func (p *Process) Exited() bool {
+	select {
+	case <-p.Done():
+		return true
+	default:
+		return false
+	}
 }
 
 // Stop sends SIGTERM to the group, and SIGKILL after grace or when ctx ends.

@@ -46,7 +46,7 @@ func (h *Handover) Step(r Report, now Instant) Verdict {
 		return Safe
 	case r.Stopped:
 		return Unproven
-	case r.Lease > 0 && now < expiry(max(renewed, h.Promised), r.Lease):
+	case r.Lease > 0 && now < max(expiry(renewed, r.Lease), expiry(h.Promised, r.pace())):
 		return Waiting
 	case now < min(max(h.Claimed+h.Patience, h.active), h.Claimed+h.Limit):
 		return Waiting

@@ -7,31 +7,42 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Clock reads a host's monotonic clock.
 type Clock func() Instant
 
-// Keeper writes a primary's heartbeats and renews its lease. Only calls of Renew may overlap.
+// Holder is what runs under a lease.
+type Holder interface {
+	// Renew follows a look that found no claim, and Extend a round of promises. The application must have stopped by until.
+	Renew(until Instant)
+	Extend(until Instant)
+	Shorten(until Instant)
+}
+
+// Keeper writes a primary's heartbeats and renews its lease. Of the methods that send requests, only calls of Renew may overlap.
 type Keeper struct {
 	Replica *replica.Replica
 	Clock   Clock
-	Lease   time.Duration // 0 without one
+	Lease   time.Duration // with standbys; 0 without a lease
 	Member  string        // this host's name in rosters, if it accepts promises
-	// Extend is called with each new end of the lease. The application must be dead by then.
-	Extend func(until Instant)
-	// Shorten brings the end of the lease forward.
-	Shorten func(until Instant)
+	Holder  Holder
 
-	mu       sync.Mutex
-	epoch    *replica.Epoch
-	sent     Instant // the last heartbeat
-	writing  bool    // it is still under way
-	failures int
-	renewed  bool    // in this epoch
-	earned   Instant // the end of the lease without promises
-	roster   Roster
-	stored   bool // the confirmed roster is the newest one in the bucket
+	mu          sync.Mutex
+	epoch       *replica.Epoch
+	alone       bool    // the lease is LongLease
+	joined      bool    // and must fall to Lease
+	sent        Instant // the last heartbeat
+	writing     bool    // it is still under way
+	postponed   bool    // the next one
+	failures    int
+	renewed     Instant // when the last successful renewal in this epoch began; 0 before the first
+	countsFrom  Instant // the start of the lease without promises
+	storedUsual float64 // UsualLease of the last heartbeat that was stored
+	speed       Speed
+	roster      Roster
+	stored      bool // the confirmed roster is the newest one in the bucket
 }
 
 func (k *Keeper) update(change func()) {
@@ -41,15 +52,56 @@ func (k *Keeper) update(change func()) {
 }
 
 // Enter moves the heartbeats to e, for good, and looks for claims. The application may start if there is none.
-func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
+// alone selects LongLease, which only Join ends. No heartbeat of e may have named a shorter lease then, because it could still arrive.
+func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, alone bool, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
 	k.update(func() {
-		k.epoch, k.renewed, k.stored = e, false, false
+		k.epoch, k.renewed, k.stored, k.alone, k.joined = e, 0, false, alone, false
 		k.roster.Reset()
 	})
 	if err := k.Replica.AwaitHeartbeat(ctx, e.Number); err != nil {
 		return nil, err
 	}
 	return k.beat(ctx, report, RequestLimit(k.Lease), true)
+}
+
+// Alone reports whether the lease is LongLease.
+func (k *Keeper) Alone() (alone bool) {
+	k.update(func() { alone = k.alone })
+	return alone
+}
+
+// Join ends the long lease for this epoch: now if the last renewal is recent, and otherwise with the next one.
+func (k *Keeper) Join() {
+	k.update(func() {
+		k.joined = true
+		if k.alone && k.renewed > 0 && k.Clock()-k.renewed < k.Lease/2 {
+			k.shorten()
+		}
+	})
+}
+
+// shorten cuts the lease to what the last renewal would have earned with standbys. Only then may a heartbeat say so.
+// The caller holds k.mu.
+func (k *Keeper) shorten() {
+	k.alone = false
+	k.Holder.Shorten(k.countsFrom + k.Lease)
+}
+
+// Fitting returns the default lease for the bucket's recent speed.
+func (k *Keeper) Fitting() (lease time.Duration) {
+	k.update(func() { lease = k.speed.Lease() })
+	return lease
+}
+
+// MakeWay returns when a last heartbeat need not wait for the one before it, and postpones the next renewal to keep it so.
+func (k *Keeper) MakeWay(ctx context.Context) {
+	_ = wait.Until(ctx, 5*time.Millisecond, func() (free bool) { // otherwise Leave waits
+		k.update(func() {
+			k.postponed = true
+			free = !k.writing && !k.Replica.Crowded(k.epoch.Number)
+		})
+		return free
+	})
 }
 
 // Leave writes the last heartbeat.
@@ -69,37 +121,85 @@ func (k *Keeper) AwaitTurn(ctx context.Context) error {
 	}
 	defer cancel()
 	_ = k.Replica.AwaitHeartbeat(turn, k.epoch.Number)
+	var delay time.Duration
+	k.update(func() {
+		if k.postponed && k.failures == 0 && k.speed.last < MinLease/6 {
+			delay = k.sent + MinLease/2 - k.Clock()
+		}
+		k.postponed = false
+	})
+	wait.Sleep(ctx, delay)
 	return ctx.Err()
 }
 
 // Renew writes a heartbeat. With a lease, it then looks for claims, and renews the lease if there is none.
-// Its requests get as long as they can be of use.
+// Its requests get as long as they can be of use, or as keeps them from piling up in a stall.
 func (k *Keeper) Renew(ctx context.Context, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
-	return k.beat(ctx, report, k.Lease, k.Lease > 0)
+	limit := k.Lease
+	if k.Alone() {
+		limit = max(limit, slowestRequest)
+	}
+	return k.beat(ctx, report, limit, k.Lease > 0)
+}
+
+// lease returns the lease in force. The caller holds k.mu.
+func (k *Keeper) lease() time.Duration {
+	if k.alone {
+		return LongLease
+	}
+	return k.Lease
+}
+
+// describe adds the terms of the lease to a heartbeat. The caller holds k.mu.
+func (k *Keeper) describe(beat *replica.Heartbeat) {
+	beat.FenceAfter, beat.UsualLease, beat.Renewal, beat.Promises = k.lease().Seconds(), 0, k.Lease > 0, nil
+	if k.alone {
+		beat.UsualLease = k.Lease.Seconds()
+	}
+	if k.Member != "" { // earlier releases know no promises, and leave a primary without a lease alone
+		beat.FenceAfter, beat.Promises = 0, &replica.Promises{Lease: k.lease().Seconds(), Primary: k.Member, Roster: k.roster.Members()}
+	}
+}
+
+// InForce returns the length of the lease.
+func (k *Keeper) InForce() (lease time.Duration) {
+	k.update(func() { lease = k.lease() })
+	return lease
+}
+
+// Published returns a heartbeat that has only the terms of the lease. It is long until the standbys can read that it is not.
+func (k *Keeper) Published() (beat replica.Heartbeat) {
+	k.update(func() {
+		k.describe(&beat)
+		beat.UsualLease = k.storedUsual
+	})
+	return beat
 }
 
 // beat writes and then lists, while a promotion claims and then reads, so one sees the other.
 func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limit time.Duration, list bool) (successor *replica.Epoch, err error) {
 	beat := report()
-	beat.FenceAfter, beat.Renewal, beat.Promises = k.Lease.Seconds(), k.Lease > 0, nil
-	began, lease := k.Clock(), k.Lease
+	began := k.Clock()
+	from := began
 	k.update(func() {
 		if k.Lease == 0 {
 			limit = 2 * time.Second << min(k.failures, 2)
 		}
-		if k.Member != "" { // earlier releases know no promises, and leave a primary without a lease alone
-			beat.FenceAfter, beat.Promises = 0, &replica.Promises{Lease: k.Lease.Seconds(), Primary: k.Member, Roster: k.roster.Members()}
-		}
+		k.describe(&beat)
 		if k.writing || k.Replica.Crowded(k.epoch.Number) { // the store may keep the other heartbeat
-			lease -= replica.WriteSpacing
+			from -= replica.WriteSpacing
 		}
 		k.sent, k.writing = began, true
 	})
 	err = k.Replica.WriteHeartbeat(ctx, k.epoch.Number, beat, limit)
 	k.update(func() {
-		if k.writing = k.writing && k.sent != began; err != nil {
+		k.writing = k.writing && k.sent != began
+		if err != nil {
 			k.failures++
-		} else if k.Clock()-began < time.Second {
+			return
+		}
+		k.storedUsual = beat.UsualLease
+		if k.Clock()-began < time.Second {
 			k.failures = 0
 		}
 	})
@@ -112,17 +212,26 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 		defer cancel()
 	}
 	if successor, err = k.Replica.Successor(ctx, k.epoch); err == nil && successor == nil && k.Lease > 0 {
-		k.update(func() { k.renewed, k.earned = true, max(k.earned, began+lease) })
-		k.Extend(began + lease)
+		k.update(func() { k.renew(began, from) })
 	}
 	return successor, err
+}
+
+// renew records a renewal whose lease counts from a time. The caller holds k.mu.
+func (k *Keeper) renew(began, from Instant) {
+	k.speed.Note(began, k.Clock())
+	k.renewed, k.countsFrom = max(k.renewed, began), max(k.countsFrom, from)
+	k.Holder.Renew(from + k.lease())
+	if k.alone && k.joined {
+		k.shorten()
+	}
 }
 
 // Promised records a promise that was requested at asked.
 func (k *Keeper) Promised(host string, asked Instant) {
 	k.update(func() {
 		if from, ok := k.roster.Promised(host, asked); ok {
-			k.Extend(from + k.Lease)
+			k.Holder.Extend(from + k.Lease)
 		}
 	})
 }
@@ -132,7 +241,7 @@ func (k *Keeper) Promised(host string, asked Instant) {
 func (k *Keeper) Declined(host string, asked Instant) {
 	k.update(func() {
 		if k.roster.Declined(host, asked) {
-			k.Shorten(max(k.earned, asked+RenewalPeriod(k.Lease)))
+			k.Holder.Shorten(max(k.countsFrom+k.lease(), asked+RenewalPeriod(k.Lease)))
 		}
 	})
 }
@@ -153,7 +262,7 @@ func (k *Keeper) UpdateRoster(ctx context.Context) bool {
 	k.update(func() {
 		// Before the first renewal, a claimant may still look at the previous epoch's roster.
 		hosts = k.roster.Wanted(k.Clock(), k.Lease)
-		if due = k.renewed && (!k.stored || !slices.Equal(hosts, k.roster.Members())); due {
+		if due = k.renewed > 0 && (!k.stored || !slices.Equal(hosts, k.roster.Members())); due {
 			k.stored = false
 			k.roster.Announce(hosts)
 		}

@@ -21,8 +21,9 @@ type Observer struct {
 	mu        sync.Mutex
 	watch     Watch
 	promiser  Promiser
-	replacing bool   // it has claimed because the primary is silent
-	barred    string // the stamp of a heartbeat whose epoch has a roster without this host
+	replacing bool              // it has claimed because the primary is silent
+	beat      replica.Heartbeat // of the last sighting's writer
+	barred    string            // the stamp of a heartbeat whose epoch has a roster without this host
 }
 
 // NewObserver returns the observer of the host that self describes.
@@ -64,7 +65,7 @@ func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
 	stopped, excluded := h.State == replica.Stopped, h.Excludes(o.member)
 	o.update(func(*Watch) { excluded = excluded || o.barred == h.Stamp() })
 	return Report{
-		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Renewal: h.Renewal, Entering: h.Entering,
+		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Usual: replica.Seconds(h.UsualLease), Renewal: h.Renewal, Entering: h.Entering,
 		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete && !h.LeftWritable,
 		Resigned: h.Resigned, Excluded: excluded,
@@ -123,7 +124,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 		defer cancel()
 		if beat, err := o.replica.Heartbeat(ctx, writer); err == nil {
 			s.Writer = o.reportOf(writer, beat)
-			o.update(func(w *Watch) { w.Saw(s, o.clock()) })
+			o.saw(s, beat)
 		}
 		return writer
 	}
@@ -140,13 +141,27 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 	o.Started(writer.Number)
 	s = Sighting{Writer: o.reportOf(writer, beat), Newest: h.Newest.Number}
 	if s.Newest != writer.Number {
-		if beat, err = o.replica.Heartbeat(ctx, h.Newest); err != nil {
+		claim, err := o.replica.Heartbeat(ctx, h.Newest)
+		if err != nil {
 			return nil
 		}
-		s.Claim = beat.Stamp()
+		s.Claim = claim.Stamp()
 	}
-	o.update(func(w *Watch) { w.Saw(s, o.clock()) })
+	o.saw(s, beat)
 	return writer
+}
+
+func (o *Observer) saw(s Sighting, beat replica.Heartbeat) {
+	o.update(func(w *Watch) {
+		w.Saw(s, o.clock())
+		o.beat = beat
+	})
+}
+
+// LastHeartbeat returns the last writer's epoch and heartbeat, as the last look found them.
+func (o *Observer) LastHeartbeat() (epoch uint64, beat replica.Heartbeat) {
+	o.update(func(w *Watch) { epoch, beat = w.last.Writer.Epoch, o.beat })
+	return epoch, beat
 }
 
 // Terms say how long AwaitHandover waits for a primary that seems alive.
@@ -154,17 +169,19 @@ type Terms struct {
 	Claimed  Instant                               // when the claim was stored
 	Patience func(replica.Heartbeat) time.Duration // for its answer; nil means none
 	Limit    time.Duration                         // for a primary that is stopping
+	LongWait func(replica.Heartbeat)               // is called once if that primary has the long lease
 }
 
 // AwaitHandover waits until the last writer, old, has stopped, has lost its lease, or has
 // been silent for long enough. It returns the last heartbeat.
 func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch, terms Terms) (beat replica.Heartbeat, v Verdict, err error) {
 	h := Handover{Claimed: terms.Claimed, Seen: o.snapshot().Seen}
+	var announce sync.Once
 	for first, answered := true, false; ; first = false {
 		if beat, err = o.replica.Heartbeat(ctx, old); err != nil {
 			return beat, Waiting, err
 		}
-		if beat.Promises != nil && h.Promised == 0 {
+		if fenced := o.reportOf(old, beat).Fenced; beat.Promises != nil && h.Promised == 0 && !fenced {
 			roster, err := o.replica.Roster(ctx, old.Number)
 			if err != nil {
 				return beat, Waiting, err
@@ -187,7 +204,12 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 		if v = h.Step(o.reportOf(old, beat), o.clock()); v != Waiting {
 			return beat, v, nil
 		}
-		if !wait.Sleep(ctx, handoverPoll) {
+		pause := handoverPoll
+		if beat.Alone() && !beat.Alive() {
+			announce.Do(func() { terms.LongWait(beat) })
+			pause = replica.ClaimPoll
+		}
+		if !wait.Sleep(ctx, pause) {
 			return beat, Waiting, ctx.Err()
 		}
 	}

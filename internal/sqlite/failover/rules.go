@@ -3,13 +3,20 @@
 // pure. ../DESIGN.md has the argument for their safety.
 package failover
 
-import "time"
+import (
+	"cmp"
+	"slices"
+	"time"
+)
 
 // Instant is a reading of one host's monotonic clock. Instants of two hosts are never compared.
 type Instant = time.Duration
 
 // MinLease is the shortest lease, and the default of automatic failover.
 const MinLease = 5 * time.Second
+
+// LongLease is the default of a host without standbys. It outlasts a stall of a minute, and the renewals around that.
+const LongLease = 70 * time.Second
 
 // maxStretched bounds what a slow bucket makes of the default lease.
 const maxStretched = 8 * MinLease
@@ -22,6 +29,27 @@ func Stretch(roundTrip time.Duration) time.Duration {
 	}
 	return lease
 }
+
+// slowestRequest is the longest that a request of a renewal may take in a bucket that still works.
+const slowestRequest = maxStretched / 4
+
+// Speed tells a slow bucket from a stall, which delays only the renewals that overlap.
+type Speed struct {
+	last  time.Duration    // of the latest renewal
+	took  [3]time.Duration // of the latest ones that did not overlap
+	ended Instant
+}
+
+// Note records a renewal that has succeeded.
+func (s *Speed) Note(began, ended Instant) {
+	s.last = ended - began
+	if began >= s.ended {
+		s.took, s.ended = [...]time.Duration{s.took[1], s.took[2], s.last}, ended
+	}
+}
+
+// Lease returns the default lease for the quickest of those renewals.
+func (s *Speed) Lease() time.Duration { return Stretch(slices.Min(s.took[:])) }
 
 // RenewalPeriod lets a lease survive two requests that are never answered.
 func RenewalPeriod(lease time.Duration) time.Duration { return lease / 4 }
@@ -40,10 +68,11 @@ type Report struct {
 	Epoch uint64
 	Stamp string        // differs between any two heartbeats
 	Lease time.Duration // 0 if the application runs without one
+	Usual time.Duration // the lease with standbys, if the primary has none and therefore a longer one
 
 	Renewal  bool // only heartbeats renew the lease; before, any listing without a claim did
 	Recent   bool // by the time of day, which may be wrong and never decides safety
-	Entering bool // the application has not started yet
+	Entering bool // the application has not started yet, or is paused
 	Stopping bool
 	Stopped  bool // holdfast has ended
 	Fenced   bool // and has stopped the application, or never started one
@@ -51,6 +80,9 @@ type Report struct {
 	Resigned bool // or could not, and leaves the role to a standby
 	Excluded bool // the primary seems to rely on the promises of other hosts
 }
+
+// pace is the lease from which the renewals and the promises take their timing.
+func (r Report) pace() time.Duration { return cmp.Or(r.Usual, r.Lease) }
 
 // Seen remembers when a heartbeat was first read. It was written before then.
 type Seen struct {

@@ -1,6 +1,9 @@
 package failover
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // claimTimeout is the silence after which a claim's owner counts as dead.
 const claimTimeout = 6 * time.Second
@@ -40,10 +43,7 @@ type Watch struct {
 }
 
 func (w *Watch) lease() time.Duration {
-	if w.last.Writer.Lease > 0 {
-		return w.last.Writer.Lease
-	}
-	return w.Lease
+	return cmp.Or(w.last.Writer.pace(), w.Lease)
 }
 
 // Period is the time between looks.
@@ -110,6 +110,8 @@ func (w *Watch) Advice(now Instant) Advice {
 		return Follow
 	case !w.probed:
 		return Probe
+	case !r.Fenced && r.Usual > 0 && now-min(w.quiet, w.Seen.at) < r.Lease: // a claim would stop a primary that rides out a stall
+		return Follow
 	case now < w.probedAt+grace, w.last.Claim != "" && now-w.quiet < claimTimeout:
 		return Prepare
 	}

@@ -1,4 +1,4 @@
-// Package guard runs an application so that none of its descendants outlives its lease or holdfast.
+// Package guard runs an application so that none of its descendants runs beyond its lease or outlives holdfast.
 //
 // The application's parent is a second holdfast process, the guard. It is a child subreaper, so
 // no descendant can leave its tree, whatever its process group or session. Each of the two
@@ -41,9 +41,9 @@ func Clock() time.Duration {
 
 // order goes to the guard. The first one names the command.
 type order struct {
-	Command string          `json:"command,omitempty"`
-	Until   time.Duration   `json:"until"`
-	Level   *priority.Level `json:"level,omitempty"` // of the application, if the guard has inherited a precedence
+	Command string `json:"command,omitempty"`
+	Terms
+	Level *priority.Level `json:"level,omitempty"` // of the application, if the guard has inherited a precedence
 }
 
 // event comes from the guard: first the application's process ID, then its end.
@@ -54,8 +54,8 @@ type event struct {
 
 // Spec describes an application.
 type Spec struct {
-	Command        string        // for /bin/sh
-	Until          time.Duration // on Clock; 0 without a lease
+	Command        string // for /bin/sh
+	Terms          Terms
 	Environ        []string
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
@@ -107,7 +107,7 @@ func Start(s Spec) (*Application, error) {
 	go a.reap(cmd)
 	var started event
 	decoder := json.NewDecoder(events)
-	first := order{Command: s.Command, Until: s.Until}
+	first := order{Command: s.Command, Terms: s.Terms}
 	if levels, raised := priority.Current(); raised {
 		first.Level = &levels.Supervised
 	}
@@ -163,12 +163,22 @@ func (a *Application) Wait() error {
 	return a.err
 }
 
-// Extend moves the time at which the guard kills the application.
-func (a *Application) Extend(until time.Duration) {
+// Pause stops every process, in case the guard is frozen. Only the guard resumes them, so that
+// a holdfast that freezes just before it does so cannot undo the guard's next pause.
+func (a *Application) Pause() {
+	select {
+	case <-a.drained: // the guard's process ID may have been reused
+	default:
+		pauseTree(a.guard.PID)
+	}
+}
+
+// Permit replaces the guard's terms.
+func (a *Application) Permit(t Terms) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	_ = a.orders.SetWriteDeadline(time.Now().Add(watchPeriod))
-	_ = json.NewEncoder(a.orders).Encode(order{Until: until})
+	_ = json.NewEncoder(a.orders).Encode(order{Terms: t})
 }
 
 // Stop sends SIGTERM, and SIGKILL after grace or when ctx ends. It reports whether every process has ended.

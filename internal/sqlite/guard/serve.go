@@ -21,9 +21,10 @@ const (
 	lockFD
 
 	watchPeriod = 50 * time.Millisecond
+	pausePeriod = 250 * time.Millisecond // between two pauses, in case another program continues a process
 )
 
-// Serve is the guard. It runs the application, kills it at the end of its lease or when
+// Serve is the guard. It runs the application, pauses or kills it at the end of its lease, kills it when
 // holdfast ends, and returns once no descendant is left.
 func Serve(environ []string) error {
 	var st unix.Stat_t
@@ -50,7 +51,7 @@ func Serve(environ []string) error {
 	_ = os.Chdir("/")
 	_ = events.Encode(event{PID: pid})
 	go func() {
-		awaitEnd(orders, first.Until)
+		obey(orders, first.Terms, pid)
 		_ = syscall.Kill(-pid, syscall.SIGKILL)
 		for pause := time.Millisecond; ; pause = min(2*pause, time.Second) { // a process may fork while it is being killed
 			signalAll(childrenOf(os.Getpid()), syscall.SIGKILL)
@@ -77,7 +78,7 @@ func launch(o order, environ []string) (pid int, err error) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return 0, fmt.Errorf("become a subreaper: %w", err)
 	}
-	if o.Until > 0 && Clock() >= o.Until {
+	if o.expired(Clock()) {
 		return 0, errors.New("the lease has ended")
 	}
 	gate, open, err := os.Pipe()
@@ -108,32 +109,50 @@ func readOrder(orders *bufio.Reader) (o order, err error) {
 	return o, err
 }
 
-// awaitEnd returns when the orders end, or when the clock has passed the last deadline and no order waits.
-// One thread does both, because on a busy host another one could be late with an order that has arrived.
-func awaitEnd(orders *bufio.Reader, until time.Duration) {
+// obey pauses and resumes the application, whose process group is given, until it must be killed.
+// One thread reads the orders and the clock, because on a busy host another one could be late with an order that has arrived.
+func obey(orders *bufio.Reader, terms Terms, group int) {
+	var pausedAt time.Duration // 0 while the application runs
+	resumed := terms.Resumes
 	for {
-		expired, timeout := until > 0 && Clock() >= until, -1
-		if expired {
-			timeout = 0
-		} else if until > 0 {
-			timeout = int(watchPeriod.Milliseconds()) // poll does not count the time in suspend
+		now := Clock()
+		expired := terms.expired(now)
+		resume := !expired && (pausedAt > 0 || terms.Resumes != resumed)
+		pause := expired && (pausedAt == 0 || now-pausedAt >= pausePeriod)
+		kill := expired && now >= terms.Until+terms.MaxPause
+		patience := watchPeriod // poll does not count the time in suspend
+		if resume || pause || kill {
+			patience = 0
+		} else if terms.Until == 0 {
+			patience = time.Hour
 		}
-		waiting := orders.Buffered()
-		if waiting == 0 {
-			var err error
-			if waiting, err = unix.Poll([]unix.PollFd{{Fd: ordersFD, Events: unix.POLLIN}}, timeout); errors.Is(err, unix.EINTR) {
-				continue
+		switch {
+		case hasOrder(orders, patience):
+			o, err := readOrder(orders)
+			if err != nil {
+				return
 			}
-		}
-		if waiting <= 0 && expired {
+			terms = o.Terms
+		case kill:
 			return
-		} else if waiting <= 0 {
-			continue
+		case pause:
+			_ = syscall.Kill(-group, syscall.SIGSTOP)
+			pauseTree(os.Getpid())
+			pausedAt = now
+		case resume:
+			resumeTree(os.Getpid(), terms)
+			pausedAt, resumed = 0, terms.Resumes // if the terms have just expired, the next round pauses
 		}
-		o, err := readOrder(orders)
-		if err != nil {
-			return
-		}
-		until = o.Until
 	}
+}
+
+// hasOrder also reports true once the orders have ended.
+func hasOrder(orders *bufio.Reader, patience time.Duration) bool {
+	for orders.Buffered() == 0 {
+		waiting, err := unix.Poll([]unix.PollFd{{Fd: ordersFD, Events: unix.POLLIN}}, int(patience.Milliseconds()))
+		if !errors.Is(err, unix.EINTR) {
+			return waiting > 0
+		}
+	}
+	return true
 }

@@ -63,6 +63,14 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 // Claim takes the next epoch and holds it until settle is called. Unless it
 // was started, settle abandons it, so that the old primary can continue.
 func (n *Host) Claim(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
+	if e, settle, err = n.ClaimAfterStop(ctx, h, database); err == nil {
+		n.Replica.WriteHint(ctx, e)
+	}
+	return e, settle, err
+}
+
+// ClaimAfterStop is Claim without the request that alerts a running primary.
+func (n *Host) ClaimAfterStop(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
 	promiseAgain := n.Observer.Withhold()
 	if e, err = n.Replica.Claim(ctx, h, database, n.Dir.Owner); err != nil {
 		promiseAgain()
@@ -140,5 +148,8 @@ func (n *Host) AwaitHandover(ctx context.Context, claim, old *replica.Epoch, cla
 		beat, err := n.Replica.Heartbeat(ctx, old)
 		return beat, failover.Safe, err
 	}
-	return n.Observer.AwaitHandover(ctx, claim, old, failover.Terms{Claimed: claimed, Patience: patience, Limit: handoverLimit})
+	longWait := func(beat replica.Heartbeat) {
+		n.Log.Info("waiting for the lease of the last primary, which had no standby", "host", old.Host, "lease", beat.Lease())
+	}
+	return n.Observer.AwaitHandover(ctx, claim, old, failover.Terms{Claimed: claimed, Patience: patience, Limit: handoverLimit, LongWait: longWait})
 }

@@ -65,5 +65,5 @@ func (n *Host) Tidy(ctx context.Context) {
 
 // SavePrimary saves the role, with these fields of the state.
 func (n *Host) SavePrimary(closing uint64, sealAtStart bool) error {
-	return n.Dir.Save(statedir.State{Role: replica.RolePrimary, Closing: closing, SealAtStart: sealAtStart})
+	return n.Dir.Save(statedir.State{Role: replica.RolePrimary, Closing: closing, SealAtStart: sealAtStart, ShortLease: n.Dir.ShortLease})
 }

@@ -41,6 +41,7 @@ type Host struct {
 	StoppedCleanly bool          // its last run as the primary ended with every commit in the bucket
 
 	health   atomic.Pointer[func() health.Health] // of the current role
+	commands atomic.Pointer[Commands]             // nil unless it is the primary
 	asked    atomic.Int64                         // on clock, when the primary last asked for a promise; 0 if it never has
 	reported atomic.Bool                          // the bucket has its report as a standby
 	probe    DiskProbe

@@ -17,13 +17,13 @@ type Settings struct {
 	MaxLag      time.Duration // raises an alarm
 	Retention   time.Duration
 	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
-	Stretch     bool                // FenceAfter is the default, which a slow bucket may lengthen
+	Stretch     bool                // FenceAfter is the default, which a slow bucket or the lack of standbys lengthens
 	PeerAddress string              // at which it listens for other hosts; enables promises
 	StopTimeout time.Duration       // from SIGTERM to SIGKILL
 	Exec        string              // shell command that runs while this host is the primary
 	Precede     func() (end func()) // see priority.Precede; optional
 	HealthURL   string              // of the application; optional
-	Token       string              // for /metrics
+	Token       string              // for /metrics and /sync
 	Notify      notify.Settings
 	Force       bool // make the local file the newest state
 

@@ -26,6 +26,7 @@ type PrimaryView struct {
 	Alarms    []replica.Alarm
 	Stopped   bool // it has said so
 	Uncounted bool // it does not rely on this host's promises yet
+	Alone     bool // it runs, and still has the long lease
 }
 
 func (u *Upstream) View() PrimaryView {
@@ -51,7 +52,7 @@ func (n *Host) ReadPrimary(ctx context.Context, current *replica.Epoch, began ti
 	}
 	n.Upstream.Record(PrimaryView{
 		Read: began, Owner: current.Owner, Alarms: replica.PrimaryAlarms(current, beat),
-		Stopped: beat.State == replica.Stopped, Uncounted: Uncounted(beat, n.Identity().Member()),
+		Stopped: beat.State == replica.Stopped, Uncounted: Uncounted(beat, n.Identity().Member()), Alone: beat.Alone() && beat.Alive(),
 	})
 	return beat, nil
 }

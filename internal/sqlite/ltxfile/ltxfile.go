@@ -4,11 +4,13 @@ package ltxfile
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc64"
 	"io"
+	"time"
 
 	"github.com/pierrec/lz4/v4"
 	"github.com/superfly/ltx"
@@ -168,4 +170,34 @@ func (r *recorder) Read(p []byte) (int, error) {
 		r.err = err
 	}
 	return n, err
+}
+
+// Repeat returns an increment that follows the one in r, and writes the same pages again.
+// Litestream continues from it as from the original.
+func Repeat(r io.Reader, txid uint64) ([]byte, error) {
+	var file bytes.Buffer
+	enc, err := ltx.NewEncoder(&file)
+	if err != nil {
+		return nil, err
+	}
+	var pages []ltx.PageHeader
+	var contents [][]byte
+	h, err := Read(r, txid, txid, func(_ *ltx.Header, pgno uint32, page []byte) error {
+		pages, contents = append(pages, ltx.PageHeader{Pgno: pgno}), append(contents, bytes.Clone(page))
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	h.MinTXID, h.MaxTXID, h.Timestamp = h.MaxTXID+1, h.MaxTXID+1, time.Now().UnixMilli()
+	if err := enc.EncodeHeader(h); err != nil {
+		return nil, err
+	}
+	for i, page := range pages {
+		if err := enc.EncodePage(page, contents[i]); err != nil {
+			return nil, err
+		}
+	}
+	err = enc.Close()
+	return file.Bytes(), err
 }

@@ -29,7 +29,11 @@ func (m *Monitor) buildOn(b *localfile.Base) {
 		m.p.Log.Warn("uploading a snapshot", "reason", err)
 		return
 	}
-	m.link, m.auditor = &link{b.Base, increment}, m.p.Replica.Auditor(m.Epoch.Number, b.Verified)
+	m.linkTo(b.Base, increment, b.Verified)
+}
+
+func (m *Monitor) linkTo(b replica.Base, increment []byte, verified []replica.Verified) {
+	m.link, m.auditor = &link{b, increment}, m.p.Replica.Auditor(m.Epoch.Number, verified)
 	m.auditor.Inspect = m.inspect
 }
 
@@ -93,10 +97,7 @@ func (m *Monitor) copyBases(ctx context.Context) {
 		return pending
 	}
 	for pause, backoff := time.Duration(0), time.Second; m.isLinked() && wait.Sleep(ctx, pause); {
-		listed, all := m.files.recorded(), []*Monitor{m}
-		for _, f := range m.files.list() {
-			all = append(all, f.stream.Load())
-		}
+		listed, all := m.files.recorded(), m.withStreams()
 		if pause = replica.ClaimPoll; !listed || slices.ContainsFunc(all, unconfirmed) {
 			continue
 		}

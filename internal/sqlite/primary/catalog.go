@@ -2,6 +2,7 @@ package primary
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // progress says how much of a directory is in the bucket. A commit counts once an upload of the catalog names it.
@@ -85,18 +87,38 @@ func (s *fileSet) survey(now time.Time) (entries []dbfile.Entry, through time.Ti
 	return entries, through, idle
 }
 
+// keepRecording is quicker while a caller waits for an upload.
+func (s *fileSet) keepRecording(ctx context.Context) {
+	for pause := samplePeriod; wait.Sleep(ctx, pause); {
+		s.record()
+		pause = samplePeriod
+		if s.monitor.urgent.Load() > 0 {
+			pause = syncPoll
+		}
+	}
+}
+
+// withStreams returns m, and the monitors of a directory's databases.
+func (m *Monitor) withStreams() []*Monitor {
+	all := []*Monitor{m}
+	for _, f := range m.files.list() {
+		all = append(all, f.stream.Load())
+	}
+	return all
+}
+
 // record saves the catalog when databases have moved on, and has it uploaded.
 func (s *fileSet) record() {
 	m, now := s.monitor, time.Now()
 	var uploaded, through time.Time
 	var entries []dbfile.Entry
-	var stopping, idle, changed, due bool
-	m.update(func() { uploaded, stopping = m.tracker.through, m.state != replica.Running })
+	var awaited, idle, changed, due bool
+	m.update(func() { uploaded, awaited = m.tracker.through, m.state != replica.Running || m.urgent.Load() > 0 })
 	s.update(func() {
 		entries, through, idle = s.survey(now)
 		changed = s.savedAt.IsZero() || !slices.Equal(entries, s.saved)
 		readable := s.fault == nil || errors.Is(s.fault, dbfile.ErrReplaced)
-		due = changed && !through.IsZero() && readable && (stopping || now.Sub(s.savedAt) >= min(m.p.Interval/2, time.Second))
+		due = changed && !through.IsZero() && readable && (awaited || now.Sub(s.savedAt) >= min(m.p.Interval/2, time.Second))
 	})
 	var err error
 	if due {

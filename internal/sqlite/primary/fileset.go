@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
@@ -44,17 +46,22 @@ type fileSet struct {
 	bases    map[string]*localfile.Base // for the first stream of each promoted file
 	started  chan error
 
+	predecessor *replica.Heartbeat // of this host's last epoch, if this one continues its streams
+	scanNow     routine.Signal
+
 	scanning           chan struct{} // a lock; a wait for a sync.Mutex would stop the simulator's clock
 	nested             []string      // the candidates in subdirectories
 	strays             map[string]error
 	nextScan, nextWalk time.Time
 
 	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
-	mu      sync.Mutex
-	members map[string]*member
-	waiting map[string]waitingFile
-	retired map[uint64]time.Time // streams
-	fault   error                // a database was lost
+	mu       sync.Mutex
+	members  map[string]*member
+	waiting  map[string]waitingFile
+	retired  map[uint64]time.Time // streams
+	fault    error                // a database was lost
+	wanted   time.Time            // a search of the whole tree must begin after this
+	searched time.Time            // when the last one began
 	progress
 }
 
@@ -69,7 +76,7 @@ func newFileSet(m *Monitor) *fileSet {
 		return nil
 	}
 	return &fileSet{
-		monitor: m, started: make(chan error, 1), scanning: make(chan struct{}, 1), progress: progress{began: time.Now()},
+		monitor: m, started: make(chan error, 1), scanning: make(chan struct{}, 1), scanNow: routine.NewSignal(), progress: progress{began: time.Now()},
 		members: map[string]*member{}, waiting: map[string]waitingFile{}, retired: map[uint64]time.Time{},
 	}
 }
@@ -105,8 +112,12 @@ func (s *fileSet) run(ctx context.Context) {
 	})
 	s.started <- err
 	var jobs sync.WaitGroup
-	jobs.Go(func() { routine.Every(ctx, scanPeriod, func() { s.scan(ctx, scanRoutine) }) })
-	jobs.Go(func() { routine.Every(ctx, samplePeriod, s.record) })
+	jobs.Go(func() {
+		for s.scanNow.Await(ctx, scanPeriod) {
+			s.scan(ctx, scanRoutine)
+		}
+	})
+	jobs.Go(func() { s.keepRecording(ctx) })
 	jobs.Wait()
 	for _, f := range s.list() {
 		jobs.Go(f.shut)
@@ -135,12 +146,16 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	s.scanning <- struct{}{}
 	defer func() { <-s.scanning }()
 	began, root := time.Now(), s.monitor.p.Home
-	if s.checkMembers(kind); kind == scanRoutine && began.Before(s.nextScan) {
+	s.checkMembers(kind)
+	thorough := kind != scanRoutine
+	s.update(func() { thorough = thorough || !s.searched.After(s.wanted) })
+	if !thorough && began.Before(s.nextScan) {
 		return
 	}
-	if kind != scanRoutine || began.After(s.nextWalk) { // a large tree takes a fiftieth of the time
+	if thorough || began.After(s.nextWalk) { // a large tree takes a fiftieth of the time
 		s.nested, s.strays = layout.SearchTree(root)
 		s.nextWalk = time.Now().Add(50 * time.Since(began))
+		defer s.update(func() { s.searched = began })
 	}
 	names, known := slices.Concat(layout.Candidates(root, false), s.nested), map[string]dbfile.Entry{}
 	var before map[string]waitingFile
@@ -178,6 +193,22 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	starts.Wait()
 	s.update(func() {
 		maps.DeleteFunc(s.waiting, func(name string, _ waitingFile) bool { return waiting[name].cause == nil })
+	})
+}
+
+// awaitSearch returns once every database that exists now has a member.
+func (s *fileSet) awaitSearch(ctx context.Context) error {
+	if s == nil {
+		return nil
+	}
+	began := time.Now()
+	s.update(func() { s.wanted = routine.Later(s.wanted, began) })
+	s.scanNow.Send()
+	return wait.Until(ctx, syncPoll, func() (complete bool) {
+		s.update(func() {
+			complete = s.searched.After(began) && len(s.waiting) == 0 && s.fault == nil && s.misplaced == nil
+		})
+		return complete
 	})
 }
 
@@ -429,13 +460,17 @@ func (s *fileSet) uploaded(members []*member, before time.Time) (done bool) {
 
 // audit fails if a file of any stream is missing or damaged.
 func (s *fileSet) audit(ctx context.Context) error {
+	var all errgroup.Group
+	all.SetLimit(parallelReads)
 	for _, f := range s.list() {
-		m := f.stream.Load()
-		if _, err := m.auditor.Audit(ctx, m.Position(), replica.Minimal, 64<<20); err != nil {
-			return fmt.Errorf("%s: %w", f.name, err)
-		}
+		all.Go(func() error {
+			if err := f.stream.Load().auditAll(ctx); err != nil {
+				return fmt.Errorf("%s: %w", f.name, err)
+			}
+			return nil
+		})
 	}
-	return nil
+	return all.Wait()
 }
 
 // verifiedEarlier returns the files of a stream that the last run has read back.

@@ -74,6 +74,7 @@ func (m *Monitor) watchFitness(ctx, renewals context.Context, endRenewals func()
 			leaving = true
 		}
 		if leaving && hung {
+			m.p.Lease.ForbidPause()
 			endRenewals()
 		}
 	})

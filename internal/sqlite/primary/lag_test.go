@@ -58,7 +58,7 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
 			now := start.Add(after)
 			n := &host.Host{Settings: host.Settings{MaxLag: 250*time.Millisecond + host.LagMargin}, Owner: &localfile.Owner{File: &localfile.File{}}}
-			m := newMonitor(&Primary{keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock), Host: n, File: n.File}, &replica.Epoch{}, 1, nil)
+			m := newMonitor(&Primary{keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock, 0), Host: n, File: n.File}, &replica.Epoch{}, 1, nil)
 			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
 			c.fault(m)
 			if h := m.healthAt(now); h.Has(c.alarm) != want || h.Healthy() == want {

@@ -67,7 +67,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 		f.Dir.RemoveInspections(stream.Number)
 		err = f.launchStream(newMonitor(f.Primary, stream, known.TXID, s.verifiedEarlier(known)))
 	} else if err = f.writer.PrepareWrites(); err == nil {
-		err = f.changeStream()
+		err = f.beginStream(ctx, known)
 	}
 	if err == nil {
 		f.stop = routine.Background(context.WithoutCancel(ctx), f.supervise)
@@ -85,32 +85,50 @@ func (f *member) launchStream(m *Monitor) error {
 	return nil
 }
 
-// changeStream begins with a snapshot, or with the base of a promoted file. The catalog names the old stream until that is in the bucket.
-func (f *member) changeStream() error {
-	old := f.monitor
-	if old != nil {
-		if err := f.checkReplaceable(); err != nil {
-			return err
+func (f *member) nextStream() (*replica.Epoch, error) {
+	number, err := f.set.monitor.p.DB.NextStream()
+	return localfile.StreamOf(f.set.monitor.Epoch.Database, f.name, number), err
+}
+
+// beginStream continues the database's stream of this host's last epoch, builds on the base of a promoted file, or uploads a snapshot.
+func (f *member) beginStream(ctx context.Context, known dbfile.Entry) error {
+	stream, err := f.nextStream()
+	if err != nil {
+		return err
+	}
+	m, last := newMonitor(f.Primary, stream, 0, nil), f.set.predecessor
+	if last != nil && known.Epoch == f.set.monitor.Epoch.Parent.Epoch {
+		base := replica.Base{Position: replica.Position{Epoch: known.Epoch, TXID: known.TXID}, Stream: known.Stream}
+		if m.continueFrom(ctx, base, *last) {
+			return f.launchStream(m)
 		}
 	}
-	number, err := f.set.monitor.p.DB.NextStream()
+	if err := f.writer.PrepareEpoch(stream, 0); err != nil {
+		return err
+	}
+	m.buildOn(f.set.bases[f.name])
+	return f.launchStream(m)
+}
+
+// changeStream begins with a snapshot. The catalog names the old stream until that is in the bucket.
+func (f *member) changeStream() error {
+	old := f.monitor
+	if err := f.checkReplaceable(); err != nil {
+		return err
+	}
+	stream, err := f.nextStream()
 	if err != nil {
 		return err
 	}
 	f.leaving.Store(true)
 	f.retry = time.After(2 * restartDelay) // in case a step fails
 	f.killLitestream()
-	stream := localfile.StreamOf(f.set.monitor.Epoch.Database, f.name, number)
 	if err := f.writer.PrepareEpoch(stream, 0); err != nil {
 		return err
 	}
 	m := newMonitor(f.Primary, stream, 0, nil)
-	if old != nil {
-		old.stop()
-		f.set.retire(old.Epoch.Number)
-	} else {
-		m.buildOn(f.set.bases[f.name])
-	}
+	old.stop()
+	f.set.retire(old.Epoch.Number)
 	f.leaving.Store(false)
 	if err = f.launchStream(m); err == nil {
 		f.retry = nil

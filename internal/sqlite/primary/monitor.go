@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
@@ -32,14 +33,22 @@ type Monitor struct {
 	auditor *replica.Auditor
 	files   *fileSet // the other databases, if this one is a catalog
 	stop    func()
+	life    context.Context // ends with stop
+	end     func()
 
 	successor chan *replica.Epoch
 	stalled   chan error     // Litestream needs a restart
 	unfit     chan error     // the primary must resign
 	damaged   routine.Signal // the epoch needs replacing
+	Aged      routine.Signal // its deleted files slow Litestream down
+	company   chan bool      // whether there is a standby, if the lease does not fit that
 	answer    sync.Once
 
-	beatNow, UploadNow, verifyNow, auditNow, hostsNow routine.Signal
+	beatNow, UploadNow, verifyNow, auditNow, hostsNow, ageNow routine.Signal
+
+	claimCheck, filesCheck routine.Shared // of the callers of sync
+	urgent                 atomic.Int32   // how many of them wait for an upload
+	published              atomic.Bool    // the claim has the epoch's start
 
 	sampling sync.Mutex // keeps the samples in order
 	checks   host.DiskProbe
@@ -65,6 +74,8 @@ type Monitor struct {
 	reading    time.Time // when the sample that is under way began; zero if none is
 	advanced   time.Time // when txid last grew
 	inspected  time.Time // when a snapshot's structure was last checked
+	rechecked  time.Time // when the files were last listed for sync
+	fileCount  int       // at that time
 
 	revision     int64  // of the database, when last read
 	salt         uint64 // of the WAL just after that
@@ -90,7 +101,9 @@ func newMonitor(p *Primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 		txid: txid, audited: txid == 0, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
 		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: routine.NewSignal(),
 		beatNow: routine.NewSignal(), UploadNow: routine.NewSignal(), verifyNow: routine.NewSignal(), auditNow: routine.NewSignal(), hostsNow: routine.NewSignal(),
+		ageNow: routine.NewSignal(), Aged: routine.NewSignal(), company: make(chan bool, 1),
 	}
+	m.life, m.end = context.WithCancel(context.Background())
 	if txid > 0 { // without a new commit, no upload would say how much of the WAL is in the bucket
 		m.tracker.confirm(p.resumedAt)
 		m.usage.inherited = p.wasLocked
@@ -103,8 +116,10 @@ func newMonitor(p *Primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 // run keeps the lease until every other job has ended, because one may be waiting for a lock or the disk.
 func (m *Monitor) run(ctx context.Context) {
 	renewals, stop := context.WithCancel(context.WithoutCancel(ctx))
+	context.AfterFunc(ctx, m.end)
 	var jobs sync.WaitGroup
 	jobs.Go(func() { m.watchClaims(ctx) })
+	jobs.Go(func() { m.watchAge(ctx) })
 	jobs.Go(func() { m.watchFitness(ctx, renewals, stop) })
 	jobs.Go(func() { m.sendHeartbeats(renewals) })
 	if m.p.Automatic || m.p.Notify.Enabled() {
@@ -125,6 +140,7 @@ func (m *Monitor) report() replica.Heartbeat {
 	beat := m.p.writer.Heartbeat(m)
 	app := m.p.service.State(time.Now())
 	beat.Automatic, beat.Linked, beat.Exits, beat.Unanswered = m.p.Automatic, m.isLinked(), app.Exits, app.Starting
+	beat.Entering = beat.State == replica.Running && m.p.Lease.LastPause().Lasts() // or the standbys would wait for a primary that only writes heartbeats
 	return beat
 }
 
@@ -178,6 +194,9 @@ func (m *Monitor) sample() {
 	m.update(func() { m.reading, quiet = began, m.usage.writerIsQuiet() })
 	wal, err := m.p.DB.WAL()
 	writer := m.p.DB.Writer()
+	if m.p.Lease.LastPause().Lasts() { // the application cannot end its transaction
+		writer = dbfile.Transaction{}
+	}
 	busy := quiet && child.HasThreadIn(writer.PID, child.WaitsForHost, child.Running)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -203,9 +222,12 @@ func (m *Monitor) blockedFor(now time.Time) time.Duration {
 }
 
 func (m *Monitor) publish(ctx context.Context) {
-	for m.p.Replica.Publish(ctx, m.Epoch) != nil && wait.Sleep(ctx, m.timing.List) {
-		continue
+	for m.p.Replica.Publish(ctx, m.Epoch) != nil {
+		if !wait.Sleep(ctx, m.timing.List) {
+			return
+		}
 	}
+	m.published.Store(true)
 }
 
 func (m *Monitor) watchClaims(ctx context.Context) {
@@ -333,18 +355,23 @@ func (m *Monitor) health() health.Health {
 }
 
 func (m *Monitor) healthAt(now time.Time) health.Health {
+	paused := m.p.Lease.LastPause().Lasts()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	blocked := m.blockedFor(now) // the commits of that time are unknown
 	lag := max(m.tracker.lag(now), blocked)
 	h := health.Health{
 		Role: replica.RolePrimary, Epoch: m.Epoch.Number, TXID: m.txid, Lag: lag.Seconds(),
-		Ready: m.audited && !m.tracker.through.IsZero(), Writable: m.state == replica.Running && m.p.Lease.Err() == nil && m.unwritable == nil,
+		Ready: m.audited && !m.tracker.through.IsZero(), Writable: m.state == replica.Running && m.p.Lease.Err() == nil && !paused && m.unwritable == nil,
 	}
 	timeout := replica.Heartbeat{Period: m.timing.Heartbeat.Seconds()}.Timeout()
 	expected := m.state == replica.Running || m.claimErr != nil || m.beatErr != nil // the heartbeats of a stopping primary end
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); silence > timeout && expected && !m.p.isMember() {
-		h.Raise(replica.AlarmBucket, cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer")))
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); (silence > timeout || paused) && expected && !m.p.isMember() {
+		cause := cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer"))
+		if paused && m.state == replica.Running {
+			cause = fmt.Errorf("the application is paused until the bucket renews its lease: %w", cause)
+		}
+		h.Raise(replica.AlarmBucket, cause)
 	}
 	if m.unwritable != nil {
 		h.Raise(replica.AlarmUnwritable, m.unwritable)

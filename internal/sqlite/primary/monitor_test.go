@@ -44,14 +44,14 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	check(t, err)
 	defer n.Dir.Close()
 	n.Disk = host.LocalDisk{Host: n}
-	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(func() failover.Instant { return 0 })} // a slow machine must not end it
-	p.keeper = &failover.Keeper{Replica: r, Clock: n.Clock, Lease: n.FenceAfter, Extend: p.Lease.Extend}
+	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(func() failover.Instant { return 0 }, 0)} // a slow machine must not end it
+	p.keeper = &failover.Keeper{Replica: r, Clock: n.Clock, Lease: n.FenceAfter, Holder: p.Lease}
 	p.writer, err = p.openWriter(t.Context())
 	check(t, err)
 	check(t, syscall.Mkfifo(n.Path+"-shm", 0o600))
 	e, err := r.Claim(t.Context(), replica.History{}, "", n.Dir.Owner)
 	check(t, err)
-	_, err = p.keeper.Enter(t.Context(), e, func() replica.Heartbeat { return replica.Heartbeat{} })
+	_, err = p.keeper.Enter(t.Context(), e, false, func() replica.Heartbeat { return replica.Heartbeat{} })
 	check(t, err)
 
 	m := newMonitor(p, e, 0, nil)
@@ -63,8 +63,8 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 		p.writer.Close()
 		_ = fifo.Close()
 	}()
-	first := p.Lease.KillAt()
-	eventually(t, "the lease is renewed beyond its length", func() bool { return p.Lease.KillAt() > first+n.FenceAfter })
+	first := p.Lease.Terms().Until
+	eventually(t, "the lease is renewed beyond its length", func() bool { return p.Lease.Terms().Until > first+n.FenceAfter })
 	eventually(t, "a heartbeat reports the unknown lag", func() bool {
 		beat, _ := r.Heartbeat(t.Context(), e)
 		return (&health.Health{Alarms: beat.Alarms}).Has(replica.AlarmLag)
@@ -75,7 +75,7 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 		t.Fatalf("a disk that hangs is not found: %v", err)
 	}
 	m.update(func() { m.state = replica.Stopping })
-	eventually(t, "a primary that cannot finish its shutdown lets the lease end", func() bool { return n.Clock() > p.Lease.KillAt() })
+	eventually(t, "a primary that cannot finish its shutdown lets the lease end", func() bool { return n.Clock() > p.Lease.Terms().Until })
 }
 
 // An upload of the killed Litestream may arrive after the next epoch's parent was fixed.
@@ -92,7 +92,7 @@ func TestUploadsDoNotCountDuringAChangeOfEpoch(t *testing.T) {
 
 	for leaving, want := range map[bool]uint64{false: 2, true: 1} {
 		n := &host.Host{Owner: &localfile.Owner{File: &localfile.File{Replica: r}}}
-		p := &Primary{Host: n, File: n.File, keeper: &failover.Keeper{}}
+		p := &Primary{Host: n, File: n.File, keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock, 0)}
 		m := newMonitor(p, &replica.Epoch{Number: 1}, 1, nil)
 		m.uploading = true
 		p.leaving.Store(leaving)

@@ -1,7 +1,9 @@
 package primary
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -16,9 +18,14 @@ func RunAdmitted(ctx context.Context, n *host.Host, h replica.History, e plan.Ev
 	p := newPrimary(n)
 	defer p.close()
 	// A delayed heartbeat of the last run must not understate how long the application may run.
-	sameTerms := (e.Beat.Promises != nil) == (n.PeerAddress != "") && (e.Beat.Lease() == 0 || e.Beat.Lease() >= p.keeper.Lease)
+	lease := cmp.Or(replica.Seconds(e.Beat.UsualLease), e.Beat.Lease())
+	sameTerms := (e.Beat.Promises != nil) == (n.PeerAddress != "") && (lease == 0 || lease >= p.keeper.Lease)
 	if txid > 0 && sameTerms {
-		t, resumes, err := p.tryResuming(ctx, Tenure{Epoch: h.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits}, e.Sealed)
+		t := Tenure{Epoch: h.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits, Alone: e.Beat.Alone() && n.Dir.ShortLease != h.Current.Number}
+		if t.Alone && !p.mayBeAlone() {
+			p.noteShortLease(t.Epoch)
+		}
+		t, resumes, err := p.tryResuming(ctx, t, e.Sealed)
 		if err != nil {
 			return err
 		}
@@ -80,14 +87,19 @@ func (p *Primary) runNewEpoch(ctx context.Context, h replica.History, e plan.Evi
 			return err
 		}
 	}
-	return p.run(ctx, Tenure{Epoch: epoch, Exits: e.Beat.Exits})
+	first := h.Current == nil || h.Current.Number == 0
+	return p.run(ctx, Tenure{Epoch: epoch, Exits: e.Beat.Exits, Alone: first || e.Beat.Alone()})
 }
 
 // newPrimary returns a primary that has not opened its file.
 func newPrimary(n *host.Host) *Primary {
-	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock)}
+	var maxPause time.Duration
+	if n.Automatic { // the other commands exit at the end of the lease
+		maxPause = MaxPause
+	}
+	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock, maxPause), reloads: make(chan chan<- restart)}
 	p.replaceEpoch = p.changeEpoch
-	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: max(n.FenceAfter, n.Stretched), Member: n.Identity().Member(), Extend: p.Lease.Extend, Shorten: p.Lease.Shorten}
+	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: max(n.FenceAfter, n.Stretched), Member: n.Identity().Member(), Holder: p.Lease}
 	return p
 }
 
@@ -123,7 +135,7 @@ func (p *Primary) close() {
 // announce sends the first heartbeat of an epoch that resumes, before its file is open. It fails if another host has a claim.
 func (p *Primary) announce(ctx context.Context, t Tenure) error {
 	last, timing := t.previous, p.leaseTiming()
-	next, err := p.keeper.Enter(ctx, t.Epoch, func() replica.Heartbeat {
+	next, err := p.keeper.Enter(ctx, t.Epoch, t.Alone && p.mayBeAlone(), func() replica.Heartbeat {
 		return replica.Heartbeat{
 			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.Automatic, Unanswered: p.HealthURL != "",
 			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,

@@ -2,7 +2,6 @@
 package primary
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,10 +33,7 @@ const (
 	probationReport = time.Second
 )
 
-var (
-	ErrApplication = errors.New("the application failed")
-	ErrLeaseEnded  = errors.New("--fence-after")
-)
+var ErrApplication = errors.New("the application failed")
 
 // FencedError means that a claim stopped the primary. That promotion may still fail.
 type FencedError struct {
@@ -63,6 +59,12 @@ type Primary struct {
 	Lease           *child.Lease
 	hosts           hostWatch
 	replaceEpoch    func() error // while the application keeps running
+	change          epochChange  // that is under way
+	renewed         time.Time    // when renewEpoch last tried one
+
+	current   atomic.Pointer[Monitor] // monitor, for other goroutines
+	reloads   chan chan<- restart
+	reloading bool // the application was stopped for a reload, and has not started again
 
 	litestream    *child.Process
 	litestreamPID atomic.Int64
@@ -88,6 +90,7 @@ type Tenure struct {
 	Bases     map[string]*localfile.Base // of a new epoch; see host.StandbyCopy
 	Exits     replica.Exits              // of the last primary's application
 	Probation bool
+	Alone     bool // the last primary had no standby, or there was none
 	announced bool // its first heartbeat is stored
 	// Ready is called once the application serves, or with the reason why it does not although it runs. It may be nil.
 	Ready func(silence error)
@@ -115,6 +118,13 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 		}
 	}()
 	p.service.Begin(t.Exits, p.HealthURL != "")
+	run, endRun := context.WithCancel(context.Background())
+	defer endRun()
+	defer routine.Background(run, p.watchPauses)()
+	defer p.Accept(host.Commands{
+		Sync:   func(ctx context.Context) (replica.Position, error) { return p.sync(ctx, run) },
+		Reload: func(ctx context.Context) error { return p.reload(ctx, run) },
+	})()
 	if err := p.begin(ctx, t); err != nil {
 		return err
 	}
@@ -139,7 +149,15 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 			serve()
 		case <-ctx.Done():
 			p.Dir.MarkStopping()
+			p.prepareStop()
 			return p.shutDown(ending{})
+		case answer := <-p.reloads:
+			err := p.restartApplication(ctx)
+			answer <- restart{p.app, err}
+		case hasStandby := <-p.monitor.company:
+			p.fitLease(hasStandby)
+		case <-p.monitor.Aged:
+			p.renewEpoch(epochChange{}, "the bucket keeps the versions of deleted files, which slow down Litestream's listings")
 		case <-p.app.Done():
 			return p.applicationEnded(ctx, t)
 		case next := <-p.monitor.successor:
@@ -232,7 +250,7 @@ func (p *Primary) enter(ctx context.Context, t Tenure, m *Monitor) (*replica.Epo
 	if t.announced {
 		return nil, nil
 	}
-	return p.keeper.Enter(ctx, t.Epoch, func() replica.Heartbeat {
+	return p.keeper.Enter(ctx, t.Epoch, t.Alone && p.mayBeAlone(), func() replica.Heartbeat {
 		beat := m.report()
 		beat.Entering = true
 		return beat
@@ -252,9 +270,12 @@ func (p *Primary) PrepareEpoch(e *replica.Epoch, txid uint64) error {
 		p.Dir.RemoveInspections(e.Number)
 		return nil
 	}
+	p.pinMu.Lock()
+	defer p.pinMu.Unlock()
 	if err := p.DB.Mark(e.Database, e.Number); err != nil {
 		return err
 	}
+	p.pinnedAt = 0
 	p.Dir.RemoveStaging()
 	return nil
 }
@@ -262,6 +283,7 @@ func (p *Primary) PrepareEpoch(e *replica.Epoch, txid uint64) error {
 // launch starts a monitor and its epoch's Litestream.
 func (p *Primary) launch(m *Monitor) error {
 	p.monitor, m.stop = m, routine.Background(context.Background(), m.run)
+	p.current.Store(m)
 	p.ReportHealth(m.fullHealth)
 	p.Joined.Store(true)
 	if err := p.launchLitestream(); err != nil {
@@ -271,33 +293,30 @@ func (p *Primary) launch(m *Monitor) error {
 	return nil
 }
 
-func (p *Primary) startApplication() (err error) {
+func (p *Primary) startApplication() error {
 	if p.Exec == "" {
 		return nil
 	}
 	if p.Lease.Check(); p.Lease.Err() != nil {
 		return p.leaseEnded()
 	}
-	if p.app, err = p.writer.Spawn(); err != nil {
+	app, err := p.writer.Spawn()
+	if err != nil {
 		return fmt.Errorf("start the application: %w", err)
 	}
+	p.app = app
 	p.Lease.Guard(p.app)
 	p.Log.Info("application started", "pid", p.app.PID)
 	return nil
 }
 
-func (p *Primary) leaseEnded() error {
-	cause := errors.New("no answer came in time")
-	if m := p.monitor; m != nil {
-		m.update(func() { cause = cmp.Or(m.claimErr, m.beatErr, cause) })
-	}
-	// Only its text: a refusal by the bucket is no reason to give up.
-	return fmt.Errorf("stopped the application because the lease in %s could not be renewed for %s (%w): %s", p.Replica.URL(), p.keeper.Lease, ErrLeaseEnded, cause.Error())
-}
-
 func (p *Primary) applicationEnded(ctx context.Context, t Tenure) error {
-	if p.Lease.Check(); p.Lease.Err() != nil {
+	p.Lease.ForbidPause()
+	if p.Lease.Err() != nil {
 		return p.leaseEnded()
+	}
+	if len(p.monitor.successor) > 0 && p.reloading {
+		return p.fence(<-p.monitor.successor)
 	}
 	p.Dir.MarkStopping()
 	if p.app.Err == nil || ctx.Err() != nil {

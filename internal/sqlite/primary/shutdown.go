@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -37,11 +38,45 @@ func (p *Primary) fence(next *replica.Epoch) error {
 	if !next.Started.IsZero() {
 		p.monitor.update(func() { p.monitor.state = replica.Stopping })
 		p.litestream.Kill()
+		p.Lease.ForbidPause()
 		p.app.Stop(p.Lease, fenceGrace)
 	} else if err := p.shutDown(ending{fenced: true}); err != nil {
 		p.Log.Error("handover incomplete", "error", err)
 	}
 	return &FencedError{Next: next, Refusal: p.SupersededBy(next)}
+}
+
+// prepareStop does what it can while the application still serves: it uploads a backlog, and waits out the pause between two heartbeats.
+func (p *Primary) prepareStop() {
+	const patience, limit = 2 * time.Second, 20 * time.Second // without progress, and in all
+	if p.app == nil {
+		return
+	}
+	m, began := p.monitor, time.Now()
+	ctx, cancel := context.WithTimeout(p.Lease, limit)
+	defer cancel()
+	defer routine.Background(ctx, func(ctx context.Context) {
+		_ = wait.Until(ctx, 10*time.Millisecond, func() bool { // either way, the preparation is over
+			return p.app.Exited() || len(m.successor) > 0 || p.Lease.LastPause().Lasts()
+		})
+		cancel()
+	})()
+	upload, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	go func() {
+		_ = wait.Until(upload, samplePeriod, func() bool {
+			_, moved := m.replicatedThrough()
+			return time.Since(routine.Later(began, moved)) > patience
+		})
+		giveUp()
+	}()
+	if p.writer.Secure(upload, m) != nil { // the stop tries again, and says what is wrong
+		return
+	}
+	m.awaitCopies()
+	turn, stopWaiting := context.WithTimeout(ctx, patience)
+	defer stopWaiting()
+	p.keeper.MakeWay(turn)
 }
 
 // shutDown stops the application, uploads its last commits, seals the files if the plan says so, and reports that in the heartbeat.
@@ -55,6 +90,7 @@ func (p *Primary) shutDown(why ending) error {
 	if p.writer.InPlace() != nil { // further commits would be lost
 		grace = min(grace, fenceGrace)
 	}
+	p.Lease.ForbidPause()
 	p.app.Stop(p.Lease, grace)
 	p.Lease.End()
 	p.Dir.ReleaseReserve()
@@ -97,9 +133,11 @@ func (p *Primary) shutDown(why ending) error {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Shown, err)
 	}
 	p.StoppedCleanly = beat.Complete
-	ctx, cancel := context.WithTimeout(context.Background(), replica.RequestTimeout)
-	defer cancel()
-	_ = p.Replica.Publish(ctx, m.Epoch) // after a very short run
+	if !m.published.Load() { // after a very short run
+		ctx, cancel := context.WithTimeout(context.Background(), replica.RequestTimeout)
+		defer cancel()
+		_ = p.Replica.Publish(ctx, m.Epoch)
+	}
 	if beat.Linked && why == (ending{}) && request.Standbys != plan.MayTakeOver {
 		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.Epoch.Number)
 	}
@@ -212,8 +250,23 @@ func (p *Primary) FlushAgain(patience time.Duration) error {
 
 // awaitUploads waits until every commit so far has been read back from the bucket, and checks that the epoch can be restored.
 func (p *Primary) awaitUploads(ctx context.Context, patience time.Duration) error {
+	first, check := p.monitor, p.monitor.checkRestorable
+	if first.health().Ready { // each later file is read back by its name
+		early := routine.Start(func() error { return first.checkRestorable(ctx) })
+		check = func(ctx context.Context) error {
+			if early() == nil {
+				return nil
+			}
+			return first.checkRestorable(ctx)
+		}
+	}
+	first.urgent.Add(1)
+	defer first.urgent.Add(-1)
 	for began := time.Now(); ctx.Err() == nil; {
 		m := p.monitor
+		if m != first {
+			check = m.checkRestorable
+		}
 		m.UploadNow.Send()
 		var damage error
 		m.update(func() { damage = m.damage })
@@ -223,7 +276,7 @@ func (p *Primary) awaitUploads(ctx context.Context, patience time.Duration) erro
 			break
 		}
 		if done && damage == nil {
-			damage = p.checkRestorable(ctx)
+			damage = check(ctx)
 			if !errors.Is(damage, replica.ErrDamaged) {
 				return damage
 			}
@@ -271,16 +324,10 @@ func joinMarkErrors(all ...error) error {
 }
 
 // checkRestorable fails if the epoch's record or one of its files is missing or damaged.
-func (p *Primary) checkRestorable(ctx context.Context) error {
+func (m *Monitor) checkRestorable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
-	m := p.monitor
-	_, err := p.Replica.Successor(ctx, m.Epoch)
-	if err == nil {
-		_, err = m.auditor.Audit(ctx, m.Position(), replica.Minimal, 64<<20)
-	}
-	if err == nil {
-		err = m.files.audit(ctx)
-	}
-	return err
+	files := routine.Start(func() error { return m.auditAll(ctx) })
+	_, err := m.p.Replica.Successor(ctx, m.Epoch)
+	return cmp.Or(err, files())
 }

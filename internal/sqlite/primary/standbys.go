@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // readinessGrace is how long a primary waits for a standby before it raises the alarm.
@@ -21,7 +22,9 @@ type hostWatch struct {
 	reports  map[string]replica.Report
 	changed  map[string]time.Time // when each report was last seen to change
 	lastGood time.Time
-	known    bool // the reports have been listed and read
+	known    bool      // the reports have been listed and read
+	read     time.Time // when they last were
+	company  time.Time // when a standby last ran, or may have
 }
 
 func (w *hostWatch) record(reports []replica.Report, now time.Time) {
@@ -37,6 +40,22 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 		next[r.Node] = r
 	}
 	w.reports, w.changed, w.known = next, changed, true
+}
+
+// judgeCompany reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
+// hosts is the number of other hosts in the listing, and period the time between two calls.
+func (w *hostWatch) judgeCompany(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
+	standby = slices.ContainsFunc(w.sightings(now), func(s replica.Sighting) bool {
+		running := s.Role == replica.RoleStandby || s.Role == replica.RoleStarting
+		return running && (s.Fresh || now.Sub(s.Time).Abs() < s.Timeout())
+	})
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if standby || now.Sub(w.read) > 5*period { // the standbys were cut off from the bucket too
+		w.company = now
+	}
+	w.read = now
+	return standby, hosts == 0 || now.Sub(w.company) > aloneAfter
 }
 
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
@@ -61,6 +80,10 @@ func (m *Monitor) watchHosts(ctx context.Context) {
 		}
 		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
 			m.p.hosts.record(reports, time.Now())
+			standby, alone := m.p.hosts.judgeCompany(len(nodes), m.timing.Report, time.Now())
+			if long := m.p.keeper.Alone(); standby && long || alone && !long && m.p.mayBeAlone() {
+				routine.Offer(m.company, standby)
+			}
 		}
 		cancel()
 		m.readiness()
@@ -75,10 +98,8 @@ func (m *Monitor) readiness() replica.Readiness {
 
 func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
 	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
-	beat := replica.Heartbeat{FenceAfter: k.Lease.Seconds(), Automatic: m.p.Automatic}
-	if m.update(func() { beat.State = m.state }); k.Member != "" {
-		beat.Promises = &replica.Promises{Lease: k.Lease.Seconds(), Roster: k.Roster()}
-	}
+	beat := k.Published()
+	m.update(func() { beat.State, beat.Automatic = m.state, m.p.Automatic })
 	w.mu.Lock()
 	view := health.StandbyView{Known: w.known, Reasons: map[string]string{}}
 	w.mu.Unlock()

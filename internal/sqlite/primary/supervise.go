@@ -1,7 +1,6 @@
 package primary
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -10,9 +9,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
-
-// epochChangeLimit bounds the requests for a new epoch, during which the main loop waits.
-const epochChangeLimit = 20 * time.Second
 
 // PinWAL reports whether Litestream can resume e, which it has uploaded up to
 // txid, and then keeps SQLite from reusing the WAL until Litestream has read it.
@@ -102,6 +98,7 @@ func (p *Primary) unstick(cause error) {
 		return
 	}
 	p.Log.Warn("Litestream makes no progress, restarting it", "error", cause)
+	p.monitor.ageNow.Send()
 	if m := p.monitor; p.writer.PinWAL(m.Epoch, m.Position(), p.killLitestream) && p.resumeLitestream() == nil {
 		return
 	}
@@ -163,6 +160,7 @@ func (p *Primary) repair() error {
 		return nil
 	}
 	p.Log.Warn("replica is damaged, starting a new epoch", "error", damage)
+	p.change.continues = false
 	err := p.replaceEpoch()
 	if err == nil {
 		p.repaired, p.repairPause = time.Now(), min(max(2*p.repairPause, 5*time.Second), time.Hour)
@@ -178,48 +176,6 @@ func (p *Primary) checkReplaceable() error {
 	}
 	err := p.writer.PrepareWrites()
 	p.monitor.update(func() { p.monitor.locked = errors.Is(err, dbfile.ErrLocked) })
-	return err
-}
-
-// changeEpoch moves the running primary to a new epoch. The application keeps running.
-func (p *Primary) changeEpoch() error {
-	old := p.monitor
-	if err := p.checkReplaceable(); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
-	defer cancel()
-	h, err := p.Replica.History(ctx)
-	if err != nil {
-		return err
-	}
-	if next, err := p.Replica.Successor(ctx, old.Epoch); err != nil || next != nil {
-		old.checkedClaims(context.Background(), next, time.Now(), err)
-		return errors.Join(err, errors.New("this host is no longer known to be the primary"))
-	}
-	p.leaving.Store(true)
-	p.killLitestream()
-	p.retry = time.After(2 * restartDelay) // in case a step fails
-	e, err := p.NextEpoch(ctx, h, old.Epoch.Database, nil)
-	if err == nil {
-		err = p.writer.PrepareEpoch(e, 0)
-	}
-	if err != nil {
-		return err
-	}
-	old.stop()
-	m := newMonitor(p, e, 0, nil)
-	m.state, m.probation = old.state, old.probation
-	p.leaving.Store(false)
-	began := time.Now()
-	next, err := p.keeper.Enter(context.Background(), e, m.report) // after a failure, the monitor's next heartbeat does the same
-	m.checkedClaims(context.Background(), next, began, err)
-	if m.beatNow.Send(); err == nil {
-		<-m.beatNow
-	}
-	if err = p.launch(m); err == nil {
-		p.retry = nil
-	}
 	return err
 }
 

@@ -25,9 +25,12 @@ type Writer interface {
 	PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool
 	PrepareEpoch(e *replica.Epoch, txid uint64) error
 	StageFirst(e *replica.Epoch, b *localfile.Base) (increment []byte, err error)
+	CarryOver(b replica.Base, e *replica.Epoch) (increment []byte, err error)
 	Heartbeat(m *Monitor) replica.Heartbeat
 	// Replicate runs m's uploads and checks until ctx ends.
 	Replicate(ctx context.Context, m *Monitor)
+	// Secure returns once every earlier commit has been read back from the bucket, and m's epoch can be restored.
+	Secure(ctx context.Context, m *Monitor) error
 	StartLitestream() (*child.Process, error)
 	SyncLitestream(ctx context.Context, upload bool) (txid uint64, err error)
 	Spawn() (*child.Process, error)
@@ -68,6 +71,8 @@ func (localWriter) Check(m *Monitor) error                    { return m.checks.
 func (localWriter) Heartbeat(m *Monitor) replica.Heartbeat    { return m.heartbeat() }
 func (localWriter) Replicate(ctx context.Context, m *Monitor) { m.replicate(ctx) }
 
+func (localWriter) Secure(ctx context.Context, m *Monitor) error { return m.secure(ctx) }
+
 func (w localWriter) InPlace() error {
 	if !w.Dir.InPlace() {
 		return fmt.Errorf("%s %w", w.Dir.Path(""), statedir.ErrLost)
@@ -81,7 +86,7 @@ func (w localWriter) InPlace() error {
 }
 
 func (w localWriter) Spawn() (*child.Process, error) {
-	app, err := child.StartApplication(guard.Spec{Command: w.Exec, Until: w.Lease.KillAt(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.Dir.Handle})
+	app, err := child.StartApplication(guard.Spec{Command: w.Exec, Terms: w.Lease.Terms(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.Dir.Handle})
 	if err == nil && w.Precede != nil {
 		go w.restrain(app)
 	}

@@ -144,6 +144,7 @@ func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
 	for try := 0; ; try++ {
 		own, links, err := r.ownFiles(ctx, epoch)
 		if err != nil || len(links) == 0 || len(own) == 0 { // a link counts only with the increment that follows it
+			r.learnFirstIncrement(epoch, own)
 			return own, err
 		}
 		b, err := r.readLink(ctx, epoch, links[0])
@@ -158,7 +159,7 @@ func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
 }
 
 func (r *Replica) ownFiles(ctx context.Context, epoch uint64) (own, links []File, err error) {
-	files, err := r.listFiles(ctx, r.levels(epoch), "")
+	files, err := r.listLevels(ctx, epoch)
 	for _, f := range files {
 		if f.isLink() {
 			links = append(links, f)

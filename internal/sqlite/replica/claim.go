@@ -8,6 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -46,9 +49,14 @@ func (r *Replica) Claim(ctx context.Context, h History, database string, owner O
 		if err := writeRecord(ctx, r, epochKey(n), e); err != nil {
 			return nil, err
 		}
-		_ = r.putSpaced(ctx, latestKey, strconv.AppendUint(nil, n, 10)) // only a hint
+		r.hold(*e)
 		return e, nil
 	}
+}
+
+// WriteHint changes the value of Hint after a claim.
+func (r *Replica) WriteHint(ctx context.Context, claim *Epoch) {
+	_ = r.putSpaced(ctx, latestKey, strconv.AppendUint(nil, claim.Number, 10)) // otherwise the primary's next listing finds the claim
 }
 
 // HoldClaim writes heartbeats for an epoch that has not started, so that others leave it alone.
@@ -83,12 +91,18 @@ func (r *Replica) bid(ctx context.Context, epoch, seen uint64) (won bool, err er
 		}
 	}()
 	for deadline := time.Now().Add(electionTimeout); time.Now().Before(deadline); time.Sleep(electionPoll) {
-		bids, err := r.List(ctx, bidsDir(epoch), "")
-		if err != nil {
-			return false, err
-		}
-		numbers, err := r.Numbers(ctx)
-		if err != nil {
+		var bids []bucket.Object
+		var numbers []uint64
+		var listings errgroup.Group
+		listings.Go(func() (err error) {
+			bids, err = r.List(ctx, bidsDir(epoch), "")
+			return err
+		})
+		listings.Go(func() (err error) {
+			numbers, err = r.Numbers(ctx)
+			return err
+		})
+		if err := listings.Wait(); err != nil {
 			return false, err
 		}
 		if last := len(numbers) - 1; last >= 0 && numbers[last] > seen {

@@ -91,6 +91,8 @@ type Stream struct {
 	Number   uint64     `json:"stream"`
 	TXID     uint64     `json:"txid"`
 	Verified []Verified `json:"verified,omitempty"`
+
+	FirstTXID uint64 `json:"first_txid,omitempty"` // as in Heartbeat
 }
 
 // FileStatus describes one database of a directory.

@@ -9,10 +9,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -52,14 +54,30 @@ type Replica struct {
 	epoch  uint64   // of those streams
 	prefix string   // of its keys in root
 
-	mu        sync.Mutex
-	written   map[string]time.Time // recently, by key
-	abandoned map[uint64]*Epoch
+	indexed atomic.Bool // see IndexIfAged
+
+	mu              sync.Mutex
+	written         map[string]time.Time // recently, by key
+	abandoned       map[uint64]*Epoch
+	current         knownEpoch        // the last one that History found started
+	held            Epoch             // this process's claim, until it sends the outcome
+	firstEpoch      uint64            // of the last listing
+	firstIncrements map[string]uint64 // by the directory of an epoch or a stream
+	inIndex         map[string]time.Time
+}
+
+// knownEpoch is a started epoch. That never changes, so it is read again only if the object of its claim has.
+type knownEpoch struct {
+	Epoch
+	object bucket.Object
 }
 
 // New returns the replica in an S3 bucket.
 func New(b bucket.Bucket) *Replica {
-	r := &Replica{Bucket: impatient{b}, once: bucket.Once(b), plain: b, written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}}
+	r := &Replica{
+		Bucket: impatient{b, new(atomic.Int64)}, once: bucket.Once(b), plain: b,
+		written: map[string]time.Time{}, abandoned: map[uint64]*Epoch{}, firstIncrements: map[string]uint64{}, inIndex: map[string]time.Time{},
+	}
 	r.root = r
 	return r
 }
@@ -127,15 +145,35 @@ func outcomeKey(n uint64) string { return fmt.Sprintf("%soutcomes/%010d.json", c
 
 // Numbers lists the claimed epochs in ascending order.
 func (r *Replica) Numbers(ctx context.Context) ([]uint64, error) {
-	objects, err := r.List(ctx, epochsDir, "")
-	var numbers []uint64
+	claims, err := r.listClaims(ctx)
+	return slices.Sorted(maps.Keys(claims)), err
+}
+
+// listClaims skips the epochs that had expired at the last listing, unless that leaves none.
+func (r *Replica) listClaims(ctx context.Context) (map[uint64]bucket.Object, error) {
+	r.mu.Lock()
+	first, after := r.firstEpoch, ""
+	r.mu.Unlock()
+	if first > 1 {
+		after = strings.TrimSuffix(epochKey(first), ".json")
+	}
+	objects, err := r.List(ctx, epochsDir, after)
+	if err == nil && len(objects) == 0 && after != "" {
+		objects, err = r.List(ctx, epochsDir, "")
+	}
+	claims := map[uint64]bucket.Object{}
 	for _, o := range objects {
 		n, _ := strconv.ParseUint(strings.TrimSuffix(strings.TrimPrefix(o.Key, epochsDir), ".json"), 10, 32)
 		if n > 0 && o.Key == epochKey(n) {
-			numbers = append(numbers, n)
+			claims[n] = o
 		}
 	}
-	return numbers, err
+	if len(claims) > 0 {
+		r.mu.Lock()
+		r.firstEpoch = slices.Min(slices.Collect(maps.Keys(claims)))
+		r.mu.Unlock()
+	}
+	return claims, err
 }
 
 // Epoch reads the record of an epoch.
@@ -181,11 +219,13 @@ func (r *Replica) History(ctx context.Context) (History, error) {
 }
 
 func (r *Replica) history(ctx context.Context) (h History, err error) {
-	if h.Numbers, err = r.Numbers(ctx); err != nil {
+	claims, err := r.listClaims(ctx)
+	if err != nil {
 		return h, err
 	}
+	h.Numbers = slices.Sorted(maps.Keys(claims))
 	for _, n := range slices.Backward(h.Numbers) {
-		e, err := r.Epoch(ctx, n)
+		e, err := r.listedEpoch(ctx, n, claims[n])
 		if err != nil {
 			return h, err
 		}
@@ -204,6 +244,32 @@ func (r *Replica) history(ctx context.Context) (h History, err error) {
 		}
 	}
 	return h, err
+}
+
+// listedEpoch is Epoch without a request where the listing shows that none is needed.
+func (r *Replica) listedEpoch(ctx context.Context, n uint64, object bucket.Object) (*Epoch, error) {
+	r.mu.Lock()
+	known, held := r.current, r.held
+	r.mu.Unlock()
+	if held.Number == n {
+		return &held, nil
+	}
+	if known.object.Key == object.Key && known.object.Size == object.Size && known.object.Modified.Equal(object.Modified) {
+		return &known.Epoch, nil
+	}
+	e, err := r.Epoch(ctx, n)
+	if err == nil && !e.Started.IsZero() {
+		r.mu.Lock()
+		r.current = knownEpoch{*e, object}
+		r.mu.Unlock()
+	}
+	return e, err
+}
+
+func (r *Replica) hold(claim Epoch) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.held = claim
 }
 
 // CheckUnused refuses a prefix that has no epochs but holds other data.
@@ -228,12 +294,14 @@ func (r *Replica) CheckUnused(ctx context.Context) error {
 
 // Start makes a claimed epoch the current one, continuing from parent.
 func (r *Replica) Start(ctx context.Context, e *Epoch, parent *Position) error {
+	r.hold(Epoch{})
 	e.Started, e.Parent = time.Now().UTC(), parent
 	return writeRecord(ctx, r, outcomeKey(e.Number), e)
 }
 
 // Abandon withdraws a claim for which Start was never called, so that the old primary can continue its epoch.
 func (r *Replica) Abandon(ctx context.Context, e *Epoch) error {
+	r.hold(Epoch{})
 	e.Abandoned = time.Now().UTC()
 	return writeRecord(ctx, r, outcomeKey(e.Number), e)
 }

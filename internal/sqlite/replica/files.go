@@ -144,6 +144,15 @@ func (r *Replica) Resolve(ctx context.Context, e *Epoch, at time.Time) (Point, e
 	return Point{}, fmt.Errorf("%w: the history in %s starts after %s; choose a later time", ErrEmpty, r.URL(), at.Format(time.RFC3339))
 }
 
+// Latest is Resolve for the zero time. It saves a request, because the caller has just read the heartbeat of e.
+func (r *Replica) Latest(ctx context.Context, e *Epoch, beat Heartbeat) (Point, error) {
+	p, err := r.resolveAfter(ctx, e, beat, math.MaxUint64, time.Time{})
+	if err == nil && p.TXID == 0 || errors.Is(err, ErrDamaged) || errors.Is(err, bucket.ErrNotFound) {
+		return r.Resolve(ctx, e, time.Time{})
+	}
+	return p, err
+}
+
 // resolveIn returns the zero Point if the search continues in e's parent.
 func (r *Replica) resolveIn(ctx context.Context, e *Epoch, limit uint64, at time.Time) (Point, error) {
 	if !at.IsZero() && at.Before(e.Started) {
@@ -154,6 +163,10 @@ func (r *Replica) resolveIn(ctx context.Context, e *Epoch, limit uint64, at time
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return Point{}, err
 	}
+	return r.resolveAfter(ctx, e, beat, limit, at)
+}
+
+func (r *Replica) resolveAfter(ctx context.Context, e *Epoch, beat Heartbeat, limit uint64, at time.Time) (Point, error) {
 	files, err := r.Files(ctx, e.Number)
 	if err != nil {
 		return Point{}, err

@@ -76,7 +76,7 @@ type Heartbeat struct {
 	Verified    []Verified `json:"verified,omitempty"`
 
 	Renewal    bool `json:"renewal,omitempty"`            // the lease of FenceAfter is renewed only by heartbeats
-	Entering   bool `json:"entering,omitempty"`           // the first of a run, written before the application starts
+	Entering   bool `json:"entering,omitempty"`           // written before the application starts, or while it is paused
 	Waiting    bool `json:"waiting,omitempty"`            // stopped by a claim, and resumes if that promotion fails
 	Probation  bool `json:"probation,omitempty"`          // hands the database back if the application fails now
 	HandedBack bool `json:"handed_back,omitempty"`        // it did
@@ -87,6 +87,12 @@ type Heartbeat struct {
 	LeftWritable bool `json:"left_writable,omitempty"` // stopped without a seal, because it expected no successor
 
 	Linked bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
+
+	// UsualLease is set while the owner has no standby, and therefore a longer lease. It falls to this one when a standby appears.
+	UsualLease float64 `json:"usual_lease_seconds,omitempty"`
+
+	FirstTXID uint64 `json:"first_txid,omitempty"` // earlier increments were deleted, so a listing may skip them
+	Indexed   bool   `json:"indexed,omitempty"`    // the hosts are listed in the index
 
 	Exits      Exits `json:"application_exits,omitzero"`
 	Unanswered bool  `json:"application_starting,omitempty"` // it has yet to answer --health-url for the first time
@@ -104,6 +110,9 @@ func (h Heartbeat) Lease() time.Duration {
 	}
 	return Seconds(h.FenceAfter)
 }
+
+// Alone reports whether the owner has the long lease of a host without standbys.
+func (h Heartbeat) Alone() bool { return h.UsualLease > 0 }
 
 // Excludes reports whether the primary relies on the promises of other hosts than member.
 func (h Heartbeat) Excludes(member string) bool {
@@ -139,6 +148,7 @@ func (r *Replica) Heartbeat(ctx context.Context, e *Epoch) (Heartbeat, error) {
 	if errors.Is(err, bucket.ErrNotFound) {
 		return Heartbeat{Time: e.Claimed, State: Starting}, nil
 	}
+	r.adoptListings(e.Number, h)
 	return h, err
 }
 
@@ -167,6 +177,7 @@ func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat,
 	if h.Linked {
 		h.Version = linkedVersion
 	}
+	r.shareListings(epoch, &h)
 	data, err := json.Marshal(h)
 	if err != nil {
 		return err

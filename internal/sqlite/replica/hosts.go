@@ -80,22 +80,16 @@ func (r *Replica) WriteReport(ctx context.Context, report Report) error {
 	if err != nil {
 		return err
 	}
-	defer func() { r.noteWrite(hostKey(report.Node), time.Now()) }()
-	return r.once.Put(ctx, hostKey(report.Node), bytes.NewReader(append(data, '\n')))
+	key := hostKey(report.Node)
+	var index sync.WaitGroup
+	defer index.Wait()
+	index.Go(func() { r.addToIndex(ctx, key) })
+	defer func() { r.noteWrite(key, time.Now()) }()
+	return r.once.Put(ctx, key, bytes.NewReader(append(data, '\n')))
 }
 
 // Nodes lists the nodes that have a report.
 func (r *Replica) Nodes(ctx context.Context) ([]string, error) { return r.nodesIn(ctx, hostsDir) }
-
-func (r *Replica) nodesIn(ctx context.Context, dir string) (nodes []string, err error) {
-	objects, err := r.List(ctx, dir, "")
-	for _, o := range objects {
-		if node, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, dir), ".json"); ok {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes, err
-}
 
 // Reports reads the reports of nodes, and leaves out those that are gone or unreadable.
 func (r *Replica) Reports(ctx context.Context, nodes []string) ([]Report, error) {
@@ -136,7 +130,7 @@ func (r *Replica) PruneReports(ctx context.Context, primary string, all bool) er
 
 // ForgetHost deletes a host's report. A standby that still runs writes the next one.
 func (r *Replica) ForgetHost(ctx context.Context, node string) error {
-	return r.Delete(ctx, hostKey(node))
+	return r.Delete(ctx, hostKey(node), indexKey(hostKey(node)))
 }
 
 // Sighting is a report, and whether it was recently seen to change.
@@ -211,6 +205,8 @@ func (s Sighting) blocker(e *Epoch, beat Heartbeat) string {
 		return s.Blocker
 	case s.Role != RoleStandby || s.Epoch != e.Number:
 		return fmt.Sprintf("it has not restored epoch %d yet", e.Number)
+	case beat.Alone():
+		return "the primary has yet to shorten the lease that it had without standbys"
 	case beat.Excludes(s.Member()):
 		return "the primary has no promise from it: check --peer-address, the token and the firewall"
 	}

@@ -60,12 +60,13 @@ func notifierKey(node string) string { return notifiersDir + node + ".json" }
 // WriteNotifier stores a record.
 func (r *Replica) WriteNotifier(ctx context.Context, n Notifier) error {
 	n.Version = formatVersion
+	r.addToIndex(ctx, notifierKey(n.Node))
 	return writeRecord(ctx, r, notifierKey(n.Node), &n)
 }
 
 // DeleteNotifier deletes a node's record.
 func (r *Replica) DeleteNotifier(ctx context.Context, node string) error {
-	return r.Delete(ctx, notifierKey(node))
+	return r.Delete(ctx, notifierKey(node), indexKey(notifierKey(node)))
 }
 
 // NotifierNodes lists the nodes that have a record.

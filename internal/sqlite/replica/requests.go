@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -26,15 +29,26 @@ const (
 const (
 	hedgeAfter  = 2 * time.Second
 	answerLimit = 20 * time.Second
-	listLimit   = 2 * time.Minute // for all its pages
+)
+
+// repeats says when a request that has no answer is sent again. The pause doubles from first to longest.
+type repeats struct{ first, longest, limit time.Duration }
+
+var (
+	// A small request that is lost costs seconds, also at the end of an outage.
+	smallRequest = repeats{hedgeAfter, hedgeAfter, answerLimit}
+	// A long listing may be what makes the store slow. The limit is for all its pages.
+	longListing = repeats{hedgeAfter, 8 * hedgeAfter, 2 * time.Minute}
 )
 
 // impatient repeats requests that get no answer. Its objects must be small, except in Get.
-type impatient struct{ bucket.Bucket }
+type impatient struct {
+	bucket.Bucket
+	lastListing *atomic.Int64 // the duration of the last long one
+}
 
-// hedge sends request again every hedgeAfter and returns the first answer. A lost request then
-// costs seconds, also at the end of an outage, and a slow store still gets its time. The caller must call release.
-func hedge[T any](ctx context.Context, b impatient, limit time.Duration, request func(context.Context) (T, error)) (value T, release func(), err error) {
+// hedge sends request until one is answered. A slow store still gets its time. The caller must call release.
+func hedge[T any](ctx context.Context, b impatient, again repeats, request func(context.Context) (T, error)) (value T, release func(), err error) {
 	type answer struct {
 		value   T
 		err     error
@@ -51,7 +65,8 @@ func hedge[T any](ctx context.Context, b impatient, limit time.Duration, request
 			}
 		}
 	}()
-	for deadline := time.Now().Add(limit); time.Now().Before(deadline); {
+	pause := again.first
+	for deadline := time.Now().Add(again.limit); time.Now().Before(deadline); pause = max(pause, min(2*pause, again.longest)) {
 		try, cancel := context.WithCancel(ctx)
 		n := len(cancels)
 		if cancels = append(cancels, cancel); n > 2 { // the first and the last two stay
@@ -74,10 +89,10 @@ func hedge[T any](ctx context.Context, b impatient, limit time.Duration, request
 		case a := <-answers:
 			winner = a.attempt
 			return a.value, cancels[winner], explainTimeout(b, a.err)
-		case <-time.After(hedgeAfter):
+		case <-time.After(pause):
 		}
 	}
-	return value, func() {}, fmt.Errorf("cannot reach %s: no answer in %s", b.URL(), limit)
+	return value, func() {}, fmt.Errorf("cannot reach %s: no answer in %s", b.URL(), again.limit)
 }
 
 // explainTimeout replaces the SDK's account of a deadline.
@@ -89,7 +104,7 @@ func explainTimeout(b bucket.Bucket, err error) error {
 }
 
 func (b impatient) Get(ctx context.Context, key string) (io.ReadCloser, error) {
-	body, release, err := hedge(ctx, b, answerLimit, func(ctx context.Context) (io.ReadCloser, error) { return b.Bucket.Get(ctx, key) })
+	body, release, err := hedge(ctx, b, smallRequest, func(ctx context.Context) (io.ReadCloser, error) { return b.Bucket.Get(ctx, key) })
 	if err != nil {
 		release()
 		return nil, err
@@ -98,9 +113,26 @@ func (b impatient) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 }
 
 func (b impatient) List(ctx context.Context, prefix, after string) ([]bucket.Object, error) {
-	objects, release, err := hedge(ctx, b, listLimit, func(ctx context.Context) ([]bucket.Object, error) { return b.Bucket.List(ctx, prefix, after) })
+	again, short := smallRequest, listsFewKeys(prefix)
+	if !short {
+		again = longListing
+		again.first = min(max(again.first, 2*time.Duration(b.lastListing.Load())), again.limit/2)
+	}
+	objects, release, err := hedge(ctx, b, again, func(ctx context.Context) ([]bucket.Object, error) {
+		began := time.Now()
+		objects, err := b.Bucket.List(ctx, prefix, after)
+		if err == nil && !short {
+			b.lastListing.Store(int64(time.Since(began)))
+		}
+		return objects, err
+	})
 	release()
 	return objects, err
+}
+
+// listsFewKeys reports whether a prefix has only a few records, none of which is overwritten again and again.
+func listsFewKeys(prefix string) bool {
+	return strings.HasPrefix(prefix, controlDir) && !slices.Contains([]string{hostsDir, notifiersDir, heartbeatsDir}, prefix)
 }
 
 func (b impatient) Put(ctx context.Context, key string, body io.Reader) error {
@@ -108,7 +140,7 @@ func (b impatient) Put(ctx context.Context, key string, body io.Reader) error {
 	if err != nil {
 		return err
 	}
-	_, release, err := hedge(ctx, b, answerLimit, func(ctx context.Context) (struct{}, error) {
+	_, release, err := hedge(ctx, b, smallRequest, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, b.Bucket.Put(ctx, key, bytes.NewReader(data))
 	})
 	release()

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -59,20 +60,25 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if e == nil {
 		return r.statusWithoutEpoch(first)
 	}
+	began := time.Now()
+	old, err := r.Heartbeat(ctx, e) // which says how to list the rest
+	if err != nil {
+		return Status{}, err
+	}
 	var others []Sighting
 	var reports errgroup.Group
 	reports.Go(func() (err error) {
 		others, err = r.sightHosts(ctx, e.Node)
 		return err
 	})
-	beat, lag, err := r.currentHeartbeat(ctx, e)
+	beat, lag, err := r.currentHeartbeat(ctx, e, old, began)
 	alive, alarms := beat.Alive(), PrimaryAlarms(e, beat) // the rest may take longer than a heartbeat lasts
 	if err := cmp.Or(err, reports.Wait()); err != nil {
 		return Status{}, err
 	}
-	if beat.Promises != nil { // the roster may have changed during the wait for the reports
-		if latest, err := r.Heartbeat(ctx, e); err == nil && latest.Promises != nil {
-			beat.Promises = latest.Promises
+	if beat.Promises != nil || beat.Alone() { // the roster and the lease may have changed during the wait for the reports
+		if latest, err := r.Heartbeat(ctx, e); err == nil && latest.Lease() > 0 {
+			beat.Promises, beat.UsualLease = latest.Promises, latest.UsualLease
 		}
 	}
 	s := Status{
@@ -102,14 +108,46 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if err := r.addNotifiers(ctx, &s); err != nil {
 		return s, err
 	}
-	objects, err := r.List(ctx, "", "")
-	for _, o := range objects {
-		if s.Bytes += o.Size; strings.HasPrefix(o.Key, KeptDir) {
-			s.Kept++
-		}
+	s.Healthy = len(s.Alarms) == 0
+	return s, r.addTotals(ctx, h.Numbers, &s)
+}
+
+// addTotals counts the database's files and the kept ones. A listing of the whole prefix would pass every old version.
+func (r *Replica) addTotals(ctx context.Context, epochs []uint64, s *Status) error {
+	kept, err := r.List(ctx, KeptDir, "")
+	if err != nil {
+		return err
 	}
-	s.Objects, s.Healthy = len(objects), len(s.Alarms) == 0
-	return s, err
+	s.Kept, s.Objects = len(kept), len(kept)
+	for _, o := range kept {
+		s.Bytes += o.Size
+	}
+	var mu sync.Mutex
+	count := func(in *Replica, number uint64) error {
+		files, err := in.listLevels(ctx, number)
+		mu.Lock()
+		defer mu.Unlock()
+		s.Objects += len(files)
+		for _, f := range files {
+			s.Bytes += f.Size
+		}
+		return err
+	}
+	var all errgroup.Group
+	all.SetLimit(parallelism / 2)
+	for _, n := range slices.Concat([]uint64{0}, epochs) {
+		all.Go(func() error {
+			beat, _ := r.Heartbeat(ctx, &Epoch{Number: n}) // without it, the listing is only slower
+			err := count(r, n)
+			for _, stream := range beat.Streams {
+				if err == nil && stream.Epoch == n {
+					err = count(r.Streams(n), stream.Number)
+				}
+			}
+			return err
+		})
+	}
+	return all.Wait()
 }
 
 // statusWithoutEpoch tells a prefix that was emptied under its hosts from one that shows no sign of use.
@@ -162,10 +200,8 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 }
 
 // currentHeartbeat returns a heartbeat, and an age beyond which every commit is in the bucket.
-// A heartbeat says nothing about later commits, so it waits for the next one if that comes soon.
-func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch) (beat Heartbeat, lag time.Duration, err error) {
-	began := time.Now()
-	old, err := r.Heartbeat(ctx, e)
+// old, which was requested at began, says nothing about later commits, so it waits for the next one if that comes soon.
+func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch, old Heartbeat, began time.Time) (beat Heartbeat, lag time.Duration, err error) {
 	unchanged := began
 	soon := func() bool { // the first verified upload brings a heartbeat forward
 		return Seconds(beat.Period) <= HeartbeatInterval || beat.TXID == 0 && time.Since(began) < HeartbeatInterval
@@ -241,6 +277,9 @@ func PrimaryAlarms(e *Epoch, beat Heartbeat) []Alarm {
 		message = fmt.Sprintf("replication on %s stopped %s ago; its last commits may be missing", e.Host, age)
 	default:
 		message = fmt.Sprintf("no heartbeat from %s for %s: it is down or cannot reach the bucket", e.Host, age)
+		if beat.Alone() {
+			message += fmt.Sprintf(". It had no standby, so a host that replaces it waits for its lease of %s", beat.Lease())
+		}
 	}
 	return append(beat.Exits.Alarms(), Alarm{AlarmNoPrimary, message})
 }

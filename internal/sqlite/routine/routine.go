@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -71,4 +72,65 @@ func StopServer(ctx context.Context, server *http.Server) {
 // Later returns the later of two times.
 func Later(a, b time.Time) time.Time {
 	return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare)
+}
+
+// Shared lets concurrent callers share a request. The zero Shared is ready for use.
+type Shared struct {
+	mu      sync.Mutex
+	running bool
+	next    *sharedCall
+}
+
+type sharedCall struct {
+	run  func() error
+	done chan struct{}
+	err  error
+}
+
+// Do returns the result of a call of f, or of another caller's, that begins after Do does. One call runs at a time.
+func (s *Shared) Do(ctx context.Context, f func() error) error {
+	s.mu.Lock()
+	if s.next == nil {
+		s.next = &sharedCall{run: f, done: make(chan struct{})}
+	}
+	call := s.next
+	if !s.running {
+		s.running = true
+		go s.serve()
+	}
+	s.mu.Unlock()
+	select {
+	case <-call.done:
+		return call.err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *Shared) serve() {
+	for {
+		s.mu.Lock()
+		call := s.next
+		s.next, s.running = nil, call != nil
+		s.mu.Unlock()
+		if call == nil {
+			return
+		}
+		call.err = call.run()
+		close(call.done)
+	}
+}
+
+// Start runs f in the background. The returned function waits for its result, and may be called again.
+func Start(f func() error) (result func() error) {
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		err = f()
+	}()
+	return func() error {
+		<-done
+		return err
+	}
 }

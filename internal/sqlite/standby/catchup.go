@@ -45,6 +45,7 @@ func (s *Standby) survey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.known = h
 	if h.Current != nil {
 		s.Joined.Store(true)
 		beat, err := s.ReadPrimary(ctx, h.Current, s.surveyed)

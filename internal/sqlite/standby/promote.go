@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 const (
@@ -59,7 +60,7 @@ func (s *Standby) servePromotion(ctx context.Context, request Request) (promoted
 		if !errors.Is(err, errNotDue) {
 			s.Log.Error("promotion failed", "error", err)
 		}
-		s.surveyed = time.Time{}
+		s.surveyed, s.known = time.Time{}, replica.History{}
 		request.Reply <- FailedPromotion(err)
 	}
 	return promoted, err
@@ -82,7 +83,7 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 	s.copy.Close()
 	s.vetBases(ctx, bases, result.Last)
 	var once sync.Once
-	return primary.RunPromoted(ctx, s.Host, primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Ready: func(silence error) {
+	return primary.RunPromoted(ctx, s.Host, primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Alone: result.Last.Alone(), Ready: func(silence error) {
 		once.Do(func() {
 			if silence != nil {
 				result.Silence = silence.Error()
@@ -103,18 +104,37 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 			s.markClaimed(0)
 		}
 	}()
-	h, err := s.preparePromotion(ctx, request)
+	stop, sealed := s.sealedStop(request)
+	h, claim := s.known, s.Claim
+	if sealed {
+		claim, err = s.ClaimAfterStop, s.prepareAfterStop(ctx)
+	} else {
+		h, err = s.preparePromotion(ctx, request)
+	}
 	if err != nil {
 		return nil, result, err
 	}
-	e, settle, err := s.Claim(ctx, h, "")
-	if err != nil {
+	var settle func()
+	claimed := routine.Start(func() (err error) {
+		e, settle, err = claim(ctx, h, "")
+		return err
+	})
+	if sealed {
+		_ = s.copy.Advance(ctx, stop.TXID) // otherwise drain does it
+	}
+	if err := claimed(); err != nil {
 		return nil, result, err
 	}
 	defer settle()
 	s.Log.Info("claimed epoch", "epoch", e.Number)
 	s.markClaimed(e.Number)
-	if result, err = s.drain(ctx, e, request); err == nil {
+	if sealed {
+		result, sealed = s.confirmStop(ctx, e, h.Current)
+	}
+	if !sealed {
+		result, err = s.drain(ctx, e, request)
+	}
+	if err == nil {
 		err = s.Replica.Start(ctx, e, &result.Parent)
 	}
 	if err != nil {
@@ -157,13 +177,9 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 	if err != nil {
 		return result, err
 	}
-	result = failover.Promotion{
-		Epoch: e.Number, Parent: end.Position, OldHost: old.Host, Through: end.Time(), Fenced: verdict == failover.Safe,
-		Supervised: s.Exec != "", Probation: request.Planned && beat.Waiting && s.Exec != "", Last: beat,
-	}
-	if beat.Crashed {
-		result.Crashed = beat.Time
-	}
+	result = s.describe(e, old, beat, end.Position)
+	result.Through, result.Fenced = end.Time(), verdict == failover.Safe
+	result.Probation = request.Planned && beat.Waiting && s.Exec != ""
 	if end.Epoch == old.Number && end.TXID >= beat.TXID {
 		result.Lossless = beat.Complete
 		result.Sealed = beat.Complete && beat.Sealed && old.Number == h.Current.Number // a host that starts an epoch unseals its file
@@ -177,6 +193,15 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 		err = errkind.Refuse("%s did not confirm that every commit is replicated: see its log, and end any write transaction or application outside --exec there", old.Host)
 	}
 	return result, err
+}
+
+// describe returns what every promotion says. beat is the last heartbeat of old.
+func (s *Standby) describe(e, old *replica.Epoch, beat replica.Heartbeat, parent replica.Position) failover.Promotion {
+	result := failover.Promotion{Epoch: e.Number, Parent: parent, OldHost: old.Host, Supervised: s.Exec != "", Last: beat}
+	if beat.Crashed {
+		result.Crashed = beat.Time
+	}
+	return result
 }
 
 // patience is how long a primary that seems alive gets to answer the claim.

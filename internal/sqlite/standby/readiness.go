@@ -37,6 +37,8 @@ func (s *Standby) waitingFor() string {
 	switch {
 	case !s.HasReported(): // until then, a primary that stops does not seal its file
 		return "its first report to reach the bucket"
+	case s.Automatic && s.Upstream.View().Alone:
+		return "the primary to shorten the lease that it had without standbys"
 	case s.Upstream.View().Uncounted:
 		return "the primary to count its promise: if this lasts, check --peer-address, the token and the firewall"
 	}

@@ -28,11 +28,12 @@ type Standby struct {
 	*host.Host
 	promotions <-chan Request
 	copy       host.StandbyCopy
-	promoted   func()    // called when the file becomes the primary's; may be nil
-	limit      uint64    // the last TXID of the file's epoch that is part of the history
-	surveyed   time.Time // when the epochs were last read
-	attempts   int       // of automatic promotions since the primary was last alive
-	restores   int       // failed in a row
+	promoted   func()          // called when the file becomes the primary's; may be nil
+	limit      uint64          // the last TXID of the file's epoch that is part of the history
+	surveyed   time.Time       // when the epochs were last read
+	known      replica.History // of the last survey, if the poll since then has succeeded
+	attempts   int             // of automatic promotions since the primary was last alive
+	restores   int             // failed in a row
 
 	deferred time.Time // since when it has left a promotion to fitter standbys
 
@@ -91,6 +92,7 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 		s.assess(ctx)
 		pause := n.Interval - time.Since(began)
 		if err != nil {
+			s.known = replica.History{}
 			s.surveyed, pause = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
 		}
 		if done, err := s.pause(ctx, pause, advice); done {

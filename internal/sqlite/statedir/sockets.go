@@ -2,6 +2,7 @@ package statedir
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,9 +12,12 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -141,6 +145,25 @@ func IsManaged(db string) (bool, error) {
 	}
 	defer dir.Close()
 	return isLocked(dir), nil
+}
+
+// ManagedBy returns the database or the directory whose state directory a process has open.
+func ManagedBy(pid int) (string, error) {
+	var open []string
+	process, err := procfs.NewProc(pid)
+	if err == nil {
+		open, err = process.FileDescriptorTargets()
+	}
+	if err != nil {
+		return "", errkind.Invalid("cannot look at process %d: %w; check the ID, and run as its user", pid, err)
+	}
+	for _, path := range open {
+		db, isState := strings.CutSuffix(path, layout.StateSuffix)
+		if isState && layout.Exists(filepath.Join(path, doorbellFile)) { // the databases of a directory have none
+			return cmp.Or(layout.RootOf(db), db), nil
+		}
+	}
+	return "", errkind.Refuse("process %d manages no database: give the ID of a running `holdfast sqlite`", pid)
 }
 
 func isLocked(dir *os.File) bool {

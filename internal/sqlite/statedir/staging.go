@@ -1,6 +1,8 @@
 package statedir
 
 import (
+	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,6 +11,8 @@ import (
 
 	"github.com/superfly/ltx"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/ltxfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -87,4 +91,32 @@ func (d *Dir) LastEpoch() (epoch uint64) {
 		}
 	}
 	return epoch
+}
+
+// maxCarried is the size of the largest increment with which a new epoch continues an earlier one.
+const maxCarried = 4 << 20
+
+// CarryStaging moves Litestream's local files after txid from one epoch to the next, and returns the first.
+// If there is none, it stages one that changes nothing. Litestream must not be running.
+func (d *Dir) CarryStaging(from, to, txid uint64) (increment []byte, err error) {
+	last := uint64(d.LastStaged(from).MaxTXID)
+	source := d.StagedFile(from, min(last, txid+1))
+	if size := layout.FileSize(source); last < txid || size == 0 || size > maxCarried {
+		return nil, errors.New("the last local increment is missing or large")
+	}
+	if increment, err = os.ReadFile(source); err == nil && last == txid {
+		increment, err = ltxfile.Repeat(bytes.NewReader(increment), txid)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := d.Stage(to, txid+1, increment); err != nil {
+		return nil, err
+	}
+	for later := txid + 2; later <= last; later++ {
+		if err := os.Rename(d.StagedFile(from, later), d.StagedFile(to, later)); err != nil {
+			return nil, err
+		}
+	}
+	return increment, d.RemoveEpoch(from)
 }

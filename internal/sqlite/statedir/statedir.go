@@ -49,6 +49,9 @@ type State struct {
 	// SealAtStart says that another host may replace this primary while it is down.
 	SealAtStart bool `json:"seal_at_start,omitempty"`
 
+	// ShortLease is an epoch of a primary for which a heartbeat with a shortened lease may still be on its way.
+	ShortLease uint64 `json:"short_lease,omitempty"`
+
 	// The rest describes a standby.
 	Source       Source           `json:"source,omitzero"`
 	Database     string           `json:"database,omitempty"`

@@ -1,0 +1,139 @@
+package primary
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	// epochChangeLimit bounds the requests for a new epoch, during which the main loop waits.
+	epochChangeLimit = 20 * time.Second
+	renewalPause     = time.Minute // between two changes of epoch that no fault forces
+	agePeriod        = 5 * time.Minute
+)
+
+// epochChange says how the next epoch differs from one that repairs the replica.
+type epochChange struct {
+	continues bool // from the files of this one, if it can, so that neither host transfers the database
+	alone     bool // it has the long lease
+}
+
+// watchAge finds out when the old versions in a bucket begin to slow listings down.
+func (m *Monitor) watchAge(ctx context.Context) {
+	if m.p.Bucket.Directory() != "" {
+		return
+	}
+	for pause := time.Duration(0); m.ageNow.Await(ctx, pause); pause = agePeriod {
+		at := replica.Position{Epoch: m.Epoch.Number, TXID: m.Position()}
+		if at.TXID > 0 && m.p.Replica.IsAged(ctx, at) {
+			m.Aged.Send()
+		}
+		m.p.Replica.IndexIfAged(ctx)
+	}
+}
+
+// renewEpoch moves a sound primary to a new epoch. Whoever asks for that asks again if it is left undone.
+func (p *Primary) renewEpoch(change epochChange, reason string) {
+	m := p.monitor
+	var sound bool
+	m.update(func() { sound = m.txid > 0 && m.damage == nil && m.beatErr == nil && m.claimErr == nil && !m.probation })
+	if !sound || p.leaving.Load() || time.Since(p.renewed) < renewalPause {
+		return
+	}
+	p.Log.Info("starting a new epoch", "reason", reason)
+	change.continues = true
+	p.renewed, p.change = time.Now(), change
+	if err := p.changeEpoch(); err != nil {
+		p.Log.Warn("cannot start a new epoch", "error", err)
+	}
+	if !p.leaving.Load() { // otherwise the restart of Litestream tries again
+		p.change = epochChange{}
+	}
+}
+
+// changeEpoch moves the running primary to a new epoch. The application keeps running.
+func (p *Primary) changeEpoch() error {
+	old := p.monitor
+	if err := p.checkReplaceable(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), epochChangeLimit)
+	defer cancel()
+	h, err := p.Replica.History(ctx)
+	if err != nil {
+		return err
+	}
+	if next, err := p.Replica.Successor(ctx, old.Epoch); err != nil || next != nil {
+		old.checkedClaims(context.Background(), next, time.Now(), err)
+		return errors.Join(err, errors.New("this host is no longer known to be the primary"))
+	}
+	p.leaving.Store(true)
+	pinned := p.change.continues && old.files == nil && p.writer.PinWAL(old.Epoch, old.Position(), p.killLitestream)
+	p.killLitestream()
+	p.retry = time.After(2 * restartDelay) // in case a step fails
+	e, err := p.NextEpoch(ctx, h, old.Epoch.Database, nil)
+	if err != nil {
+		return err
+	}
+	m, last := newMonitor(p, e, 0, nil), old.report()
+	continues := p.change.continues && e.Parent != nil && e.Parent.Epoch == old.Epoch.Number
+	m.linked = continues && pinned && m.continueFrom(ctx, replica.Base{Position: *e.Parent}, last)
+	if !m.linked {
+		if err := p.writer.PrepareEpoch(e, 0); err != nil {
+			return err
+		}
+	}
+	if continues && m.files != nil {
+		m.linked, m.files.predecessor = true, &last
+	}
+	old.stop()
+	m.state, m.probation = old.state, old.probation
+	alone := p.change.alone || p.keeper.Alone()
+	p.change = epochChange{}
+	p.leaving.Store(false)
+	began := time.Now()
+	next, err := p.keeper.Enter(context.Background(), e, alone, m.report) // after a failure, the monitor's next heartbeat does the same
+	m.checkedClaims(context.Background(), next, began, err)
+	if err != nil {
+		m.beatNow.Send()
+	}
+	if err = p.launch(m); err == nil {
+		p.retry = nil
+	}
+	return err
+}
+
+// continueFrom has a monitor that has not started begin its empty epoch or stream with b, which this host has uploaded.
+// last is the heartbeat of b's epoch. It reports whether Litestream can go on from there.
+func (m *Monitor) continueFrom(ctx context.Context, b replica.Base, last replica.Heartbeat) bool {
+	err := m.p.Replica.CheckBase(ctx, b, layout.FileSize(m.p.Path))
+	var increment []byte
+	if err == nil {
+		increment, err = m.p.writer.CarryOver(b, m.Epoch)
+	}
+	if err != nil {
+		m.p.Log.Info("uploading a snapshot", "reason", err)
+		return false
+	}
+	m.linkTo(b, increment, b.Trusted(last))
+	return true
+}
+
+// CarryOver gives Litestream's local files after b to the epoch e, and pins the WAL until it has continued from there.
+func (p *Primary) CarryOver(b replica.Base, e *replica.Epoch) (increment []byte, err error) {
+	from := b.Epoch
+	if b.Stream > 0 {
+		from = b.Stream
+	}
+	if increment, err = p.Dir.CarryStaging(from, e.Number, b.TXID); err != nil {
+		return nil, err
+	}
+	if !p.PinWAL(e, b.TXID, func() {}) {
+		return nil, errors.New("the WAL no longer continues the last upload")
+	}
+	return increment, nil
+}

@@ -1,0 +1,101 @@
+package primary
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+const (
+	// MaxPause is how long an application stays paused under `run`. Until then the file is not sealed, although another host may have taken over.
+	MaxPause = 2 * time.Minute
+	// aloneAfter is how long the standbys must be gone before the lease is lengthened. A deploy takes less.
+	aloneAfter = 2 * time.Minute
+
+	pausePoll = 250 * time.Millisecond
+)
+
+// ErrLeaseEnded means that the application was killed for want of a lease.
+var ErrLeaseEnded = errors.New("--fence-after")
+
+// mayBeAlone reports whether the lease is longer without standbys.
+func (p *Primary) mayBeAlone() bool { return p.Stretch && p.keeper.Lease < failover.LongLease }
+
+// fitLease shortens the lease for a first standby, or lengthens it once there is none.
+func (p *Primary) fitLease(hasStandby bool) {
+	switch alone := p.keeper.Alone(); {
+	case hasStandby && alone:
+		p.noteShortLease(p.monitor.Epoch)
+		p.keeper.Join()
+		p.monitor.beatNow.Send()
+		p.Log.Info("found a standby, shortening the lease", "fence_after", p.keeper.Lease)
+	case !hasStandby && !alone:
+		p.renewEpoch(epochChange{alone: true}, "the lease is longer without a standby")
+	}
+}
+
+// noteShortLease keeps a later run from resuming e with the long lease.
+func (p *Primary) noteShortLease(e *replica.Epoch) {
+	p.Dir.ShortLease = e.Number
+	_ = p.SavePrimary(p.Dir.Closing, p.Dir.SealAtStart) // a full disk is when the standby is needed most
+}
+
+func (p *Primary) leaseEnded() error {
+	cause := errors.New("no answer came in time")
+	if m := p.monitor; m != nil {
+		m.update(func() { cause = cmp.Or(m.claimErr, m.beatErr, cause) })
+	}
+	if p.app != nil && !p.Lease.LastPause().Lasts() { // otherwise watchPauses tells
+		p.Notices.Interrupted(alerts.Interruption{Began: time.Now(), Killed: true})
+	}
+	// Only its text: a refusal by the bucket is no reason to give up.
+	return fmt.Errorf("stopped the application because the lease in %s could not be renewed for %s (%w): %s", p.Replica.URL(), p.keeper.InForce(), ErrLeaseEnded, cause.Error())
+}
+
+// watchPauses follows each pause of the application until ctx ends.
+func (p *Primary) watchPauses(ctx context.Context) {
+	var last child.Pause
+	for running := true; running; {
+		running = p.Lease.Changed.Await(ctx, time.Hour)
+		if pause := p.Lease.LastPause(); pause.Began != last.Began {
+			last = p.followPause(ctx, pause)
+		}
+	}
+}
+
+// followPause logs a pause, tells of it once, and returns it as it ended.
+func (p *Primary) followPause(ctx context.Context, pause child.Pause) child.Pause {
+	i := alerts.Interruption{Began: time.Now().Add(pause.Began - p.Clock())}
+	p.Log.Warn("paused the application, because the lease could not be renewed", "fence_after", p.keeper.InForce())
+	p.service.Suspend(true)
+	defer p.service.Suspend(false)
+	told := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran
+	if told {
+		p.Notices.Interrupted(i)
+	}
+	first := pause.Began
+	for pause.Began == first && pause.Lasts() && p.Lease.Err() == nil && ctx.Err() == nil {
+		if p.Stretch && !p.keeper.Alone() && p.keeper.Fitting() > p.keeper.Lease { // the next run takes a longer lease
+			p.Lease.End()
+		}
+		p.Lease.Changed.Await(ctx, pausePoll)
+		pause = p.Lease.LastPause()
+	}
+	i.Length, i.Resumed = time.Since(i.Began), pause.Began != first || !pause.Lasts()
+	i.Killed = !i.Resumed
+	if i.Resumed {
+		p.Log.Info("resumed the application", "paused_for", i.Length.Round(time.Millisecond))
+		p.current.Load().beatNow.Send()
+	}
+	if !told && !p.Notices.HasTold(replica.AlarmBucket) { // whose message names the pause
+		p.Notices.Interrupted(i)
+	}
+	return pause
+}
