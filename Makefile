@@ -94,6 +94,7 @@ test-status: ## list the parts of test-all, and which have passed on this commit
 deps-long: deps-test .tools/garage/bin/garage
 	@scripts/majors
 	@scripts/deps drivers
+	@scripts/deps ceph
 
 .PHONY: test-vm
 test-vm: build .tools/nfpm-$(NFPM_VERSION) ## test DRBD, power cuts and systemd in QEMU virtual machines (needs root)

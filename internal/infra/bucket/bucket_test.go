@@ -63,6 +63,11 @@ func TestGarage(t *testing.T) {
 	testS3(t, s3test.StartGarage(t))
 }
 
+func TestCeph(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	testS3(t, s3test.StartCeph(t))
+}
+
 func testS3(t *testing.T, s *s3test.Server) {
 	o := s.Options("some/prefix")
 	buckettest.Run(t, open(t, o))
