@@ -35,6 +35,27 @@ const (
 	hostile    = "table ```\n<!channel> @everyone <http://x|y> & \x1b[31m\r\nBcc: x@example.com \xff"
 )
 
+// Over HTTP/2, every retry would use the connection that has stopped answering.
+func TestWebhookUsesHTTP1(t *testing.T) {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }))
+	server.EnableHTTP2, server.TLS = true, &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	server.StartTLS()
+	defer server.Close()
+	transport := cmp.Or(client.Transport, http.DefaultTransport).(*http.Transport).Clone()
+	transport.TLSClientConfig = cmp.Or(transport.TLSClientConfig, &tls.Config{})
+	transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+	transport.TLSClientConfig.RootCAs.AddCert(server.Certificate())
+	defer transport.CloseIdleConnections()
+	answer, err := (&http.Client{Transport: transport}).Get(server.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = answer.Body.Close() }()
+	if answer.Proto != "HTTP/1.1" {
+		t.Errorf("the request used %s", answer.Proto)
+	}
+}
+
 func sample(n int) message {
 	m := message{subject: "shop", sender: "a"}
 	for i := range n {

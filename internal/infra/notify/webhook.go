@@ -18,7 +18,15 @@ import (
 )
 
 // client follows no redirect, which would turn a POST into a GET that looks like a delivery.
-var client = &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+var client = &http.Client{Transport: newTransport(), CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+
+// newTransport speaks only HTTP/1.1. HTTP/2 would send every retry over the one connection that
+// has stopped answering.
+func newTransport() *http.Transport {
+	t := &http.Transport{Proxy: http.ProxyFromEnvironment, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 10 * time.Second, Protocols: new(http.Protocols)}
+	t.Protocols.SetHTTP1(true)
+	return t
+}
 
 // busyError is a receiver's request to wait.
 type busyError struct {
