@@ -24,6 +24,7 @@ func TestHostedStores(t *testing.T) {
 		"rewritten Accept-Encoding": testRewrittenHeader, "expired token": testExpiredToken,
 		"throttled upload": testThrottledUpload, "interrupted download": testInterruptedDownload, "endless outage": testEndlessOutage,
 		"load shedding": testLoadShedding, "another region": testOtherRegion, "rotated key": testRotatedKey, "quota": testQuota,
+		"new bucket": testNewBucket,
 	} {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, s) })
 	}

@@ -98,6 +98,10 @@ func (o Options) configureClient(c *s3.Options) {
 	if client, ok := c.HTTPClient.(*awshttp.BuildableClient); ok {
 		c.HTTPClient = client.WithTransportOptions(func(t *http.Transport) {
 			t.DialContext, t.MaxIdleConnsPerHost, t.IdleConnTimeout = dial, deleteWorkers, stallTimeout/2
+			// HTTP/2 would send every retry over the one connection that has stopped answering.
+			t.Protocols = new(http.Protocols)
+			t.Protocols.SetHTTP1(true)
+			t.TLSClientConfig.NextProtos = nil // a cloned transport offers h2
 		}).Freeze()
 	}
 }
@@ -148,20 +152,21 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 		return nil
 	}
 	if api, ok := errors.AsType[smithy.APIError](err); ok {
-		response, _ := errors.AsType[*awshttp.ResponseError](err)
 		switch code := api.ErrorCode(); {
 		case code == "NoSuchKey":
 			err = ErrNotFound
 		case code == "NoSuchBucket":
-			return fmt.Errorf("%s: %w: check its name and the endpoint, or create it", b.URL(), ErrNoBucket)
+			return fmt.Errorf("%s: %w: check its name and the endpoint, or create it%s", b.URL(), ErrNoBucket, newBucketHint)
 		case code == "PermanentRedirect" || code == "AuthorizationHeaderMalformed":
 			err = fmt.Errorf("check the region: %w", api)
 		case code == "ExpiredToken":
 			err = fmt.Errorf("%w (%s): renew the S3 session token", ErrDenied, code)
-		case code == versityUnknownKey,
-			code != "RequestTimeTooSkewed" && response != nil && response.HTTPStatusCode() == http.StatusForbidden:
-			answer := strings.TrimRight(code+": "+api.ErrorMessage(), ":. ") // only the message tells a full bucket from a wrong key
+		case code == versityUnknownKey, code != "RequestTimeTooSkewed" && hasDenialStatus(err):
+			answer := strings.TrimRight(code+": "+messageOf(api), ":. ") // only the message tells a full bucket from a wrong key
 			err = fmt.Errorf("%w (%s): check the S3 credentials, and the bucket's policy and quota", ErrDenied, answer)
+			if messageOf(api) == "" { // as from Ceph
+				err = fmt.Errorf("%w%s", err, newBucketHint)
+			}
 		default:
 			err = api
 		}

@@ -94,16 +94,22 @@ func mayBeRevoked(err error) bool {
 	if code := api.ErrorCode(); code == "InvalidToken" || code == versityUnknownKey {
 		return true
 	}
+	return hasDenialStatus(err)
+}
+
+// hasDenialStatus reports whether the answer was 403, or 401 as from Cloudflare R2.
+func hasDenialStatus(err error) bool {
 	r, ok := errors.AsType[*awshttp.ResponseError](err)
 	return ok && (r.HTTPStatusCode() == http.StatusUnauthorized || r.HTTPStatusCode() == http.StatusForbidden)
 }
 
 const versityUnknownKey = "XAdminUserNotFound"
 
-// send is persist for a request to b. It repeats a refused request if the key has been rotated.
+// send is persist for a request to b. It repeats a refused request if the key has been rotated, or
+// if the bucket may be new.
 func send[T any](ctx context.Context, b *s3Bucket, verb, key string, request func() (T, error)) (T, error) {
 	explain := func(err error) error { return b.explain(verb, key, err) }
-	return persist(ctx, explain, func() (T, error) {
+	withCurrentKey := func() (T, error) {
 		before := b.credentials.rotations.Load()
 		out, err := request()
 		if !mayBeRevoked(err) {
@@ -114,7 +120,8 @@ func send[T any](ctx context.Context, b *s3Bucket, verb, key string, request fun
 			return out, err
 		}
 		return request()
-	})
+	}
+	return persist(ctx, explain, func() (T, error) { return repeatRefused(ctx, withCurrentKey) })
 }
 
 // credentialsError says where credentials go when the SDK finds none.

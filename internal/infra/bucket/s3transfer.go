@@ -63,7 +63,9 @@ func (b *s3Bucket) putMultipart(ctx context.Context, key string, first []byte, r
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		_, _ = b.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: &key, UploadId: upload.UploadId})
+		_, _ = repeatRefused(ctx, func() (*s3.AbortMultipartUploadOutput, error) {
+			return b.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: &key, UploadId: upload.UploadId})
+		})
 	}
 	return err
 }

@@ -35,6 +35,9 @@ type Behaviour struct {
 	// Refuse selects the requests that are answered with 403 AccessDenied, as for a revoked key or
 	// at Garage's quota.
 	Refuse func(*http.Request) bool
+	// NewBucket selects the requests that are refused although they are valid, as by a new bucket
+	// at Hetzner. The answers are AccessDenied without a message and NoSuchBucket, in turn.
+	NewBucket func(*http.Request) bool
 	// SlowDown selects the requests that are answered with 503 SlowDown.
 	SlowDown func(*http.Request) bool
 	// ShedLoad selects the requests that are answered with 408 RequestCanceled, as Tigris does.
@@ -79,6 +82,7 @@ type Hosted struct {
 	costliest Listing
 	changed   chan struct{} // closed by the next Change
 	sent      int64
+	refusals  int // by NewBucket
 }
 
 // Hosted starts a proxy on loopback. It ends with the test.
@@ -157,16 +161,15 @@ func (h *Hosted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !h.delay(r) {
 		panic(http.ErrAbortHandler)
 	}
-	switch status, code := h.judge(r); status {
+	switch status, body := h.judge(r); status {
 	case 0:
 		h.proxy.ServeHTTP(w, r)
 	case statusReset:
 		panic(http.ErrAbortHandler)
 	default:
 		_, _ = io.Copy(io.Discard, r.Body)
-		if w.WriteHeader(status); code != "" {
-			fmt.Fprintf(w, "<Error><Code>%s</Code><Message>injected by the test</Message></Error>", code)
-		}
+		w.WriteHeader(status)
+		fmt.Fprint(w, body)
 	}
 }
 
@@ -219,8 +222,12 @@ func (h *Hosted) answer(r *http.Response) error {
 
 const statusReset = -1
 
+func injected(code string) string {
+	return "<Error><Code>" + code + "</Code><Message>injected by the test</Message></Error>"
+}
+
 // judge returns the proxy's own answer, or 0 to pass the request on.
-func (h *Hosted) judge(r *http.Request) (status int, code string) {
+func (h *Hosted) judge(r *http.Request) (status int, body string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	b, query := h.behaviour, r.URL.Query()
@@ -232,20 +239,26 @@ func (h *Hosted) judge(r *http.Request) (status int, code string) {
 	case b.Down:
 		return statusReset, ""
 	case b.Refuse != nil && b.Refuse(r):
-		return http.StatusForbidden, "AccessDenied"
+		return http.StatusForbidden, injected("AccessDenied")
+	case b.NewBucket != nil && b.NewBucket(r):
+		h.refusals++
+		if h.refusals%2 == 0 {
+			return http.StatusNotFound, "<Error><Code>NoSuchBucket</Code><Message></Message></Error>"
+		}
+		return http.StatusForbidden, "<Error><Code>AccessDenied</Code><Message></Message></Error>"
 	case b.SlowDown != nil && b.SlowDown(r):
-		return http.StatusServiceUnavailable, "SlowDown"
+		return http.StatusServiceUnavailable, injected("SlowDown")
 	case b.ShedLoad != nil && b.ShedLoad(r):
-		return http.StatusRequestTimeout, "RequestCanceled"
+		return http.StatusRequestTimeout, injected("RequestCanceled")
 	case b.OtherRegion && r.Method == http.MethodGet && r.Header.Get("X-Tigris-Consistent") != "true":
-		return http.StatusNotFound, "NoSuchKey"
+		return http.StatusNotFound, injected("NoSuchKey")
 	case b.ExpiredToken != "" && r.Header.Get("X-Amz-Security-Token") == b.ExpiredToken:
-		return http.StatusBadRequest, "ExpiredToken"
+		return http.StatusBadRequest, injected("ExpiredToken")
 	case r.Header.Get("If-None-Match") != "": // Backblaze B2 has no conditional writes
-		return http.StatusNotImplemented, "NotImplemented"
+		return http.StatusNotImplemented, injected("NotImplemented")
 	case query.Has("list-type"):
 		if b.MaxDeleteMarkers > 0 && h.markers(query.Get("prefix"), query.Get("start-after")) > b.MaxDeleteMarkers {
-			return http.StatusGatewayTimeout, "GatewayTimeout"
+			return http.StatusGatewayTimeout, injected("GatewayTimeout")
 		}
 	case query.Has("uploadId"):
 	case r.Method == http.MethodDelete:
