@@ -32,7 +32,7 @@ type Catalog struct {
 // needs no private key. It costs two requests per 840 segments, up to four
 // per backup, and one per timeline. LoadFrom and Tracker cost less.
 func (a *Archive) Load(ctx context.Context, timeline xlog.Timeline) (*Catalog, error) {
-	id, err := a.ReadIdentity(ctx)
+	id, err := a.requireIdentity(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (s Start) accepts(b Backup) bool {
 // LoadFrom lists one backup, and the backups and WAL after it, so its cost does not depend on the
 // archive's age. If there is no such backup, or it does not precede the timeline, it is Load.
 func (a *Archive) LoadFrom(ctx context.Context, s Start) (*Catalog, error) {
-	id, err := a.ReadIdentity(ctx)
+	id, err := a.requireIdentity(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func unknownBackup(id string) error {
 
 // Backup returns one backup without its ancestors, and lists no WAL.
 func (a *Archive) Backup(ctx context.Context, id string) (Backup, error) {
-	if _, err := a.ReadIdentity(ctx); err != nil {
+	if _, err := a.requireIdentity(ctx); err != nil {
 		return Backup{}, err
 	}
 	b, _, err := a.findBackup(ctx, id, func(b Backup) bool { return b.ID == id })

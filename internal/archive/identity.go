@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -33,6 +34,25 @@ func (id Identity) segmentSize() xlog.LSN { return xlog.LSN(id.SegmentSize) }
 // it comes from the newest backup or segment. An empty prefix is ErrNoArchive.
 func (a *Archive) ReadIdentity(ctx context.Context) (Identity, error) {
 	id, _, err := a.readIdentity(ctx)
+	return id, err
+}
+
+// requireIdentity is ReadIdentity for a caller that expects an archive. If there is none, the
+// error says whether the bucket has old versions of one.
+func (a *Archive) requireIdentity(ctx context.Context) (Identity, error) {
+	id, err := a.ReadIdentity(ctx)
+	if !errors.Is(err, ErrNoArchive) {
+		return id, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	deleted, versionsErr := bucket.HasOldVersions(ctx, a.Bucket, "")
+	switch {
+	case versionsErr != nil:
+		return id, fmt.Errorf("%w. If its objects were deleted, a bucket with versions may still have them: see docs/reference/backups.md#buckets-with-versions", err)
+	case deleted:
+		return id, fmt.Errorf("%w at %s: its objects were deleted, but the bucket has old versions of them.\n%s", ErrNoArchive, a.URL(), bucket.UndeleteAdvice(a.Bucket))
+	}
 	return id, err
 }
 

@@ -40,6 +40,8 @@ type PrunePlan struct {
 	Bytes    int64    `json:"deleted_bytes"`
 	// KeptBecause has the reason for each of Keep, and for an unfinished backup that holds WAL.
 	KeptBecause map[string]string `json:"kept_because"`
+	// Versioning is set by a caller that reports the plan. Bytes are freed only if it is off.
+	Versioning bucket.Versioning `json:"bucket_versioning,omitempty"`
 
 	alone    string // the backup whose later WAL is no longer held
 	wal      *Index

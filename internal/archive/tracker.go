@@ -31,7 +31,7 @@ func (t *Tracker) ResetBackups() { t.backupsListed = time.Time{} }
 
 // Load returns the catalog of a.
 func (t *Tracker) Load(ctx context.Context, a *Archive) (*Catalog, error) {
-	id, err := a.ReadIdentity(ctx)
+	id, err := a.requireIdentity(ctx)
 	if err != nil {
 		return nil, err
 	}

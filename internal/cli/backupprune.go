@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -64,15 +65,15 @@ Without --from, the default is the retention in node.yaml.`,
 				defer from.tell(cmd.Context(), a, backup.OpRefresh)
 			}
 			plan, err := rest.PlanPrune(keep, time.Now())
-			verb := "Would delete"
 			if err == nil && !dryRun {
-				verb, err = "Deleted", a.Prune(cmd.Context(), plan)
+				err = a.Prune(cmd.Context(), plan)
 			}
 			if err != nil {
 				return archiveError(err)
 			}
+			plan.Versioning = bucket.VersioningOf(cmd.Context(), a.Bucket)
 			return printResult(env, asJSON, plan, func(w io.Writer, p archive.PrunePlan) {
-				fmt.Fprintf(w, "%s %s.\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", verb, units.Bytes(p.Bytes),
+				fmt.Fprintf(w, "%s\n  Backups: %s\n  WAL segments: %d\nKept: %s\n", pruneHeadline(p, dryRun),
 					cmp.Or(strings.Join(p.Delete, ", "), "none"), p.Segments, cmp.Or(strings.Join(p.Keep, ", "), "none"))
 				for _, id := range slices.Sorted(maps.Keys(p.KeptBecause)) {
 					fmt.Fprintf(w, "  %s: %s\n", id, p.KeptBecause[id])
@@ -90,6 +91,22 @@ Without --from, the default is the retention in node.yaml.`,
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+// pruneHeadline claims that space is freed only if the bucket is known to keep no versions.
+func pruneHeadline(p archive.PrunePlan, dryRun bool) string {
+	const rule = "no space is freed until a lifecycle rule expires them: see docs/reference/backups.md#buckets-with-versions"
+	deleted, marked, size := "Deleted", "Marked", units.Bytes(p.Bytes)
+	if dryRun {
+		deleted, marked = "Would delete", "Would mark"
+	}
+	switch {
+	case p.Versioning == bucket.VersioningOff || p.Empty():
+		return fmt.Sprintf("%s %s.", deleted, size)
+	case p.Versioning == bucket.VersioningOn:
+		return fmt.Sprintf("%s %s as deleted. The bucket keeps old versions, so %s", marked, size, rule)
+	}
+	return fmt.Sprintf("%s %s. If the bucket keeps old versions, which holdfast could not find out, %s", deleted, size, rule)
 }
 
 func newBackupPinCmd(env Env) *cobra.Command {

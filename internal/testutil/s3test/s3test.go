@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -48,11 +49,24 @@ func Start(t testing.TB) *Server {
 // StartOn is Start on an address of the test's own network namespace.
 func StartOn(t testing.TB, host string) *Server {
 	t.Helper()
+	return startVersitygw(t, host)
+}
+
+// StartVersioned is Start with a bucket that keeps old versions.
+func StartVersioned(t testing.TB) *Server {
+	t.Helper()
+	s := startVersitygw(t, "127.0.0.1", "--versioning-dir", t.TempDir())
+	s.enableVersioning(t)
+	return s
+}
+
+func startVersitygw(t testing.TB, host string, flags ...string) *Server {
+	t.Helper()
 	program := Program(t)
 	s := newServer(t, host)
 	data := filepath.Join(s.dir, "data")
 	check(t, os.MkdirAll(filepath.Join(data, Bucket), 0o700))
-	s.command = []string{program, "--port", s.address, "--quiet", "--keep-alive", "posix", data}
+	s.command = slices.Concat([]string{program, "--port", s.address, "--quiet", "--keep-alive", "posix"}, flags, []string{data})
 	s.Resume(t)
 	return s
 }

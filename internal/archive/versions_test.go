@@ -1,0 +1,87 @@
+package archive_test
+
+import (
+	"net/http"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+func TestMessagesAboutOldVersions(t *testing.T) {
+	t.Parallel()
+	s, store := newSite(t), s3test.StartVersioned(t).Hosted(t, s3test.Behaviour{})
+	s.use(archive.Options{Options: store.Options("pg")})
+	s.holdfast(1, "check the URL", "backup", "list")
+	p := s.initdb().startShipping(ship.Config{})
+	p.backup(p)
+	p.backup(p)
+	p.stopShipping()
+	prune := []string{"backup", "prune", "--keep", "1", "--dry-run"}
+	s.holdfast(0, "as deleted. The bucket keeps old versions", prune...)
+	s.holdfast(0, `"bucket_versioning": "on"`, append(prune, "--json")...)
+
+	narrowKey := func(r *http.Request) bool { return r.URL.Query().Has("versioning") || r.URL.Query().Has("versions") }
+	store.Change(func(b *s3test.Behaviour) { b.Refuse = narrowKey })
+	s.holdfast(0, "If the bucket keeps old versions", prune...)
+	check(t, s.store.Bucket.Delete(t.Context(), s.keys("")...))
+	s.holdfast(1, "a bucket with versions may still have them", "backup", "list")
+
+	store.Change(func(b *s3test.Behaviour) { b.Refuse = nil })
+	const found = "the bucket has old versions"
+	s.holdfast(1, found, "backup", "list")
+	s.holdfast(1, found, "backup", "copy", "--to", "file://"+s.mkdir()+"/shop")
+	s.restoreFails(1, found)
+	s.verify(1, found)
+}
+
+func TestChainOnCeph(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s, ceph := newSite(t), s3test.StartCeph(t)
+	s.use(archive.Options{Options: ceph.Options("pg")})
+	s.holdfast(1, "check the URL", "backup", "list")
+	c := writeChain(s)
+	s.restores("abc")
+	p := c.primary
+	full := p.backup(p)
+	p.write("d")
+	p.increment(p, full)
+	p.write("e")
+	p.shipped()
+	check(t, p.audit().Problem)
+	p.stopShipping()
+	s.holdfast(0, "as deleted. The bucket keeps old versions", "backup", "prune", "--keep", "1")
+	equal(t, "backups after the prune", len(s.catalog().Backups), 2)
+	s.restores("abcde")
+
+	// The printed command brings back what was there, and nothing that was pruned.
+	if _, err := exec.LookPath("rclone"); err != nil {
+		testenv.SkipMissing(t, "rclone", "`make deps-long` installs it")
+	}
+	keys, before := s.keys(""), time.Now().Add(time.Second).Truncate(time.Second)
+	time.Sleep(time.Until(before.Add(time.Second))) // the advice takes whole seconds
+	check(t, s.store.Bucket.Delete(t.Context(), keys...))
+	unwrapped, err := archive.Open(t.Context(), s.options, "shop")
+	check(t, err)
+	_, err = unwrapped.Load(t.Context(), 0)
+	wantError(t, err, archive.ErrNoArchive)
+	advice := err.Error()
+	_, command, found := strings.Cut(advice, ":\n")
+	if !found {
+		t.Fatalf("no command in: %s", advice)
+	}
+	command = strings.Replace(command, "TIME", before.UTC().Format(time.RFC3339), 1)
+	undelete := exec.CommandContext(t.Context(), "/bin/sh", "-c", command)
+	undelete.Env = append(ceph.Env(), "HOME="+t.TempDir())
+	if out, err := undelete.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", advice, err, out)
+	}
+	equal(t, "keys after the advice", strings.Join(s.keys(""), "\n"), strings.Join(keys, "\n"))
+	s.verify(0, "passed")
+	s.restores("abcde")
+}
