@@ -58,9 +58,8 @@ A former primary rejoins as a standby, and keeps its own commits in DB.old-TIME.
 The primary pauses its application while it has not reached the bucket for --fence-after, which is 70s
 by default until there is a standby. With --peer-address it keeps running while the standbys promise not to take over.
 A primary that cannot commit or replicate hands over. Start the host that has the database first.`,
-		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen 127.0.0.1:7481
-  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"
-  holdfast sqlite run app.db s3://backups/app --exec ./server --listen :7481 --token-file token --peer-address 10.0.0.1:7481`,
+		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen :7481 --token-file token --peer-address 10.0.0.1:7481
+  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"`,
 		Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {

@@ -70,6 +70,9 @@ func (n *node) restorePoint(ctx context.Context, at time.Time) (replica.Point, e
 			return replica.Point{}, err
 		}
 		p, err := n.Replica.Resolve(ctx, h.Current, at)
+		if h.Newest == nil {
+			return p, n.Replica.ExplainEmpty(ctx, err)
+		}
 		if h.Current == nil || !at.IsZero() || p.Epoch == h.Current.Number || err != nil && !errors.Is(err, replica.ErrEmpty) {
 			return p, err
 		}

@@ -30,7 +30,8 @@ spec:
       containers:
         - name: shop
           image: example.com/shop:1 # built with the Dockerfile beside this file
-          args: [s3://backups/shop, --exec, /server, --listen, ":7481", --token-file, /etc/holdfast/token]
+          args: [s3://backups/shop, --exec, /server, --listen, ":7481", --peer-address, "$(POD_IP):7481", --token-file, /etc/holdfast/token]
+          env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
           envFrom: [{secretRef: {name: shop}}]
           readinessProbe:
             httpGet: {path: /primary, port: 7481}

@@ -1,6 +1,8 @@
 package sqlite
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -56,4 +58,32 @@ func BenchmarkIdleCost(b *testing.B) {
 		time.Sleep(5 * time.Minute)
 	}
 	b.ReportMetric(requests.dollarsPerMonth(b.Elapsed()), "$/month")
+}
+
+// BenchmarkDeploy measures the longest time between two commits when a primary restarts. The difference between two latencies gives the round trips.
+func BenchmarkDeploy(b *testing.B) {
+	for _, latency := range []time.Duration{30 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond} {
+		for name, hosts := range map[string]int{"restart": 1, "handover": 2, "reload": 1} {
+			b.Run(fmt.Sprint(latency, "/", name), func(b *testing.B) {
+				f := onS3For(b).fleet("app.db")
+				f.startLarge(hosts, 2)
+				f.setLatency(latency)
+				var total time.Duration
+				for b.Loop() {
+					time.Sleep(2*time.Second + rand.N(time.Second)) // out of step with the heartbeats
+					old, last := f.primary(nil), f.commit()
+					if name == "reload" {
+						old.run(0, "Restarted", "reload", old.db)
+					} else {
+						old.stop()
+						f.launch(old)
+					}
+					f.await("the next application", func() bool { return f.commit().pid != last.pid })
+					total += f.longestGap(last)
+					f.settle()
+				}
+				b.ReportMetric(total.Seconds()/float64(b.N), "mean-s")
+			})
+		}
+	}
 }

@@ -103,6 +103,11 @@ var events = map[string]func(f *fleet, h *host) (undo func()){
 		return h.reconnect
 	},
 	"bucket outage": func(f *fleet, _ *host) func() { f.outage(8*time.Second, nothing); return nothing },
+	"bucket stall":  func(f *fleet, _ *host) func() { f.store.Stall(7 * time.Second); return nothing },
+	"reload": func(f *fleet, h *host) func() {
+		h.run(0, "", "reload", f.path(h))
+		return nothing
+	},
 	"slow bucket": func(_ *fleet, h *host) func() {
 		h.filter(func(*http.Request) bool { time.Sleep(400 * time.Millisecond); return true })
 		return h.reconnect

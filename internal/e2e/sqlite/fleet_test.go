@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -152,7 +153,17 @@ func (h *host) isPrimary() bool {
 	return code == http.StatusOK
 }
 
-// onS3For is onS3 for a benchmark.
+// onS3For is onS3 for a benchmark, at the latency of the manual's figures.
 func onS3For(b *testing.B) *site {
-	return &site{TB: b, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(b), s3: s3test.Start(b)}
+	return hostedSite(b, s3test.Start(b), 30*time.Millisecond)
+}
+
+// settle waits until every host is healthy, and any standby is ready.
+func (f *fleet) settle() {
+	for _, h := range f.hosts {
+		h.healthy()
+	}
+	if len(f.hosts) > 1 {
+		f.ready()
+	}
 }

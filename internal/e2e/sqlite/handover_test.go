@@ -35,7 +35,7 @@ func (f *fleet) startLarge(size, megabytes int) []*host {
 	for range size - 1 {
 		f.launch(f.add())
 	}
-	f.ready()
+	f.settle()
 	return f.hosts
 }
 

@@ -12,8 +12,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -98,6 +96,7 @@ type site struct {
 	url, litestream string
 	dir             string // of a file:// bucket
 	s3              *s3test.Server
+	store           *s3test.Hosted // in front of s3
 }
 
 func onDirectory(t *testing.T) *site {
@@ -113,7 +112,13 @@ func onS3(t *testing.T, start func(testing.TB) *s3test.Server) *site {
 
 // aloneOnS3 is for a test that must not share the CPUs with the others.
 func aloneOnS3(t *testing.T, start func(testing.TB) *s3test.Server) *site {
-	return &site{TB: t, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(t), s3: start(t)}
+	return hostedSite(t, start(t), 10*time.Millisecond)
+}
+
+// hostedSite has a bucket that is some way off, and that slows down with its old versions.
+func hostedSite(t testing.TB, server *s3test.Server, latency time.Duration) *site {
+	store := server.Hosted(t, s3test.Behaviour{Latency: latency, EntryCost: s3test.CephEntryCost})
+	return &site{TB: t, url: "s3://" + s3test.Bucket + "/app", litestream: testenv.Litestream(t), s3: server, store: store}
 }
 
 func (s *site) check(err error) {
@@ -157,16 +162,16 @@ func (s *site) host() *host {
 	if s.s3 == nil {
 		return h
 	}
-	target, _ := url.Parse(s.s3.Endpoint)
-	forward := httputil.NewSingleHostReverseProxy(target)
-	forward.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if pass := h.route.Load(); pass != nil && !(*pass)(r) {
 			panic(http.ErrAbortHandler)
 		}
-		forward.ServeHTTP(countingWriter{w, &h.downloaded}, r)
+		s.store.ServeHTTP(countingWriter{w, &h.downloaded}, r)
 	}))
-	s.Cleanup(proxy.Close)
+	s.Cleanup(func() {
+		s.setStalled(false)
+		proxy.Close()
+	})
 	h.env = slices.Concat(h.env, s.s3.Env(), []string{"AWS_ENDPOINT_URL=" + proxy.URL})
 	return h
 }

@@ -228,7 +228,7 @@ func TestExclusiveLockingIsNamed(t *testing.T) {
 }
 
 // outage cuts every host off from the bucket, and returns the longest time without a commit.
-func (f *fleet) outage(length time.Duration, meanwhile func()) (gap time.Duration) {
+func (f *fleet) outage(length time.Duration, meanwhile func()) time.Duration {
 	last := f.commit()
 	for _, h := range f.hosts {
 		h.filter(func(*http.Request) bool { return h.swallow() })
@@ -239,6 +239,11 @@ func (f *fleet) outage(length time.Duration, meanwhile func()) (gap time.Duratio
 		h.reconnect()
 	}
 	f.commit()
+	return f.longestGap(last)
+}
+
+// longestGap returns the longest time between two commits from last on.
+func (f *fleet) longestGap(last commit) (gap time.Duration) {
 	for _, c := range f.commits() {
 		if c.at > last.at {
 			gap, last = max(gap, time.Duration(c.at-last.at)), c

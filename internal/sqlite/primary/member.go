@@ -76,6 +76,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 }
 
 func (f *member) launchStream(m *Monitor) error {
+	m.ageNow = f.set.monitor.ageNow // the catalog changes with every database, so its epoch ages first
 	f.monitor, m.stop = m, routine.Background(context.Background(), m.replicate)
 	f.stream.Store(m)
 	if err := f.launchLitestream(); err != nil {

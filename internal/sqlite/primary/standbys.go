@@ -43,7 +43,7 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 }
 
 // judgeCompany reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
-// hosts is the number of other hosts in the listing, and period the time between two calls.
+// hosts is the number of reports, and period the time between two calls.
 func (w *hostWatch) judgeCompany(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
 	standby = slices.ContainsFunc(w.sightings(now), func(s replica.Sighting) bool {
 		running := s.Role == replica.RoleStandby || s.Role == replica.RoleStarting
@@ -80,7 +80,7 @@ func (m *Monitor) watchHosts(ctx context.Context) {
 		}
 		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
 			m.p.hosts.record(reports, time.Now())
-			standby, alone := m.p.hosts.judgeCompany(len(nodes), m.timing.Report, time.Now())
+			standby, alone := m.p.hosts.judgeCompany(len(reports), m.timing.Report, time.Now())
 			if long := m.p.keeper.Alone(); standby && long || alone && !long && m.p.mayBeAlone() {
 				routine.Offer(m.company, standby)
 			}

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -171,11 +172,21 @@ func (r *Replica) statusWithoutEpoch(ctx context.Context) (Status, error) {
 	}
 	used := len(beats) > 0 || slices.ContainsFunc(reports, func(report Report) bool { return report.Epoch > 0 })
 	if !used || len(numbers) > 0 {
-		return Status{}, fmt.Errorf("%w: %s holds no SQLite replica; check the URL, and whether the prefix was emptied", ErrEmpty, r.URL())
+		return Status{}, r.ExplainEmpty(ctx, fmt.Errorf("%w: %s holds no SQLite replica; check the URL, and whether the prefix was emptied", ErrEmpty, r.URL()))
 	}
 	message := fmt.Sprintf("hosts have replicated to %s, but its epoch records are gone: the prefix was emptied, and the hosts' files may be the only copies. "+
 		"Keep those files, check the mount or lifecycle rules, and start the last primary with a new URL and --force", r.URL())
 	return Status{Alarms: []Alarm{{AlarmUnrestorable, message}}, Hosts: []Host{}, FailoverReason: "the replica cannot be restored"}, nil
+}
+
+// ExplainEmpty replaces the error about a prefix without epochs, if the bucket has old versions of some.
+func (r *Replica) ExplainEmpty(ctx context.Context, err error) error {
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
+	defer cancel()
+	if deleted, _ := bucket.HasOldVersions(ctx, r.plain, epochsDir); !deleted { // or the key may not list them
+		return err
+	}
+	return fmt.Errorf("%w: the objects in %s were deleted, but the bucket has old versions of them. Stop holdfast on every host first.\n%s", ErrEmpty, r.URL(), bucket.UndeleteAdvice(r.plain))
 }
 
 // addHosts sets the fields of s that describe the hosts.

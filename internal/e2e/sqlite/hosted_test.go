@@ -1,0 +1,314 @@
+package sqlite
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
+
+// dayOfEntries is what a day of uploads leaves in the index of a versioned bucket.
+const dayOfEntries = 340_000
+
+func (s *site) setLatency(d time.Duration) {
+	s.store.Change(func(b *s3test.Behaviour) { b.Latency = d })
+}
+func (s *site) setStalled(on bool) { s.store.Change(func(b *s3test.Behaviour) { b.Stalled = on }) }
+
+func (h *host) starts() int { return strings.Count(h.output(), "application started") }
+
+// applicationPID returns the process that the host started last.
+func (h *host) applicationPID() int {
+	all := regexp.MustCompile(`application started" pid=(\d+)`).FindAllStringSubmatch(h.output(), -1)
+	pid, err := strconv.Atoi(all[len(all)-1][1])
+	h.check(err)
+	return pid
+}
+
+func isStopped(pid int) bool {
+	stat, _ := os.ReadFile(fmt.Sprint("/proc/", pid, "/stat"))
+	return bytes.Contains(stat, []byte(") T "))
+}
+
+// undisturbed requires that the application has neither stopped nor paused.
+func (h *host) undisturbed() {
+	h.Helper()
+	if out := h.output(); h.starts() != 1 || strings.Contains(out, "paused the application") || strings.Contains(out, "failed commit") {
+		h.Fatal("the application was disturbed")
+	}
+}
+
+func TestSingleHostRidesOutAStall(t *testing.T) {
+	f := onS3(t, s3test.Start).fleet("app.db")
+	a, length := f.launch(f.add()).healthy(), failover.MinLease+2*time.Second
+	if testenv.Long() {
+		length = time.Minute
+	}
+	f.store.Stall(length)
+	f.commit()
+	commits := f.commits()
+	a.healthy().undisturbed()
+	a.stop()
+	f.holds(f.restored(), commits)
+
+	// After a clean stop, a replacement does not wait for the long lease.
+	b := f.launch(f.add())
+	f.hosts = f.hosts[1:]
+	if b.healthy(); strings.Contains(b.output(), "waiting for the lease") {
+		t.Error("the replacement waited")
+	}
+}
+
+func TestExplicitLeaseWins(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.flags = []string{"--fence-after", "5s"}
+	a := f.launch(f.add()).healthy()
+	f.setStalled(true)
+	a.logged("paused the application")
+	f.setStalled(false)
+	a.logged("resumed the application")
+}
+
+func TestReplacementWaitsForTheLongLease(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	a := f.launch(f.add()).healthy()
+	a.filter(func(*http.Request) bool { return a.swallow() }) // its application goes on, and the commit log shows any overlap
+	b := f.launch(f.add())
+	b.answers("/health", http.StatusServiceUnavailable, "waits for its lease of 1m10s")
+	f.primary(a)
+	a.reconnect()
+	a.logged("following")
+	f.ready()
+}
+
+func TestStallPausesTheApplication(t *testing.T) {
+	f := onS3(t, s3test.Start).fleet("app.db")
+	r := f.notifying("")
+	f.command = func(h *host) string { return "setsid sleep 1000 & echo $! > \"$HOME/worker\"; " + f.application(h) }
+	a := f.start(2)[0]
+	text, err := os.ReadFile(a.beside("../worker").db)
+	f.check(err)
+	worker, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	f.check(err)
+
+	f.setStalled(true)
+	a.answers("/primary", http.StatusServiceUnavailable, "the application is paused")
+	if !isStopped(a.applicationPID()) || !isStopped(worker) {
+		t.Error("a process of the application still runs")
+	}
+	header := make([]byte, 20)
+	file, err := os.Open(a.db)
+	f.check(err)
+	defer file.Close()
+	if _, err := file.Read(header); err != nil || header[18] != 2 {
+		t.Errorf("the pause has sealed the file: %v", err)
+	}
+	f.setStalled(false)
+	f.commit()
+	f.ready()
+	if a.starts() != 1 || isStopped(worker) || strings.Contains(a.output(), "failed commit") {
+		t.Error("the application did not go on")
+	}
+	r.hears("event application_interrupted")
+	if testenv.Long() {
+		r.heardOnly("event application_interrupted")
+	}
+}
+
+// The standby is frozen too, so that nobody takes over.
+func TestGuardPausesForAFrozenHoldfast(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	hosts := f.start(2)
+	a := hosts[0]
+	thawStandby, thaw := failures["frozen holdfast"](hosts[1]), failures["frozen holdfast"](a)
+	f.await("the guard's pause", func() bool { return isStopped(a.applicationPID()) })
+	thaw()
+	f.commit()
+	thawStandby()
+	if f.ready(); a.starts() != 1 || !a.isPrimary() {
+		t.Error("the application did not go on")
+	}
+}
+
+// age gives an epoch, and the records that are overwritten, the index entries of a day.
+func (f *fleet) age(s replica.Status) {
+	epoch := "app/" + replica.Dir(s.Epoch)
+	f.store.Age(epoch+"0000/0000000000000000-0000000000000000.ltx", dayOfEntries)
+	for _, file := range s.Files {
+		f.store.Age(strings.TrimPrefix(file.ReplicaURL, "s3://"+s3test.Bucket+"/")+"/0000/0000000000000000-0000000000000000.ltx", dayOfEntries)
+	}
+	f.store.Age(fmt.Sprintf("app/holdfast/heartbeats/%010d.json", s.Epoch), dayOfEntries)
+	for _, h := range s.Hosts {
+		f.store.Age("app/holdfast/hosts/"+h.Node+".json", dayOfEntries/4)
+	}
+}
+
+// Our own listings skip the old versions. Litestream's cannot, so the primary moves to a new epoch.
+func TestDayOldBucket(t *testing.T) {
+	for name, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
+		t.Run(name, func(t *testing.T) {
+			if name != "file" {
+				testenv.SkipUnlessLong(t)
+			}
+			f := onS3(t, s3test.Start).fleet(files...)
+			hosts := f.startLarge(2, 2)
+			a, b := hosts[0], hosts[1]
+			before := f.ready()
+			f.age(before)
+			uploaded, downloaded := a.uploads(), b.downloaded.Load()
+			a.signalLitestream(syscall.SIGSTOP) // the primary then looks at the bucket's age before that is due
+			a.logged("starting a new epoch")
+			f.await("the index", func() bool { return f.heartbeat().Indexed })
+			if s := f.ready(); s.Epoch != before.Epoch+1 {
+				t.Errorf("epoch %d after %d", s.Epoch, before.Epoch)
+			}
+			a.logged(copied)
+			f.replicated()
+			if up, down := uploaded.bytes.Load(), b.downloaded.Load()-downloaded; down > 2<<20 || !strings.Contains(b.output(), "continuing in the next epoch") {
+				t.Errorf("the change of epoch cost %d bytes up and %d down", up, down)
+			}
+			f.store.Costliest()
+			f.ready()
+			commits := f.commits()
+			a.run(0, "safe", "sync", f.path(a))
+			if l := f.store.Costliest(); l.Passed > 1000 {
+				t.Errorf("a routine listing passed the old versions: %+v", l)
+			}
+			a.undisturbed()
+			if rows := f.restoredByLitestream().rows(); !strings.Contains(rows, commits[len(commits)-1].value+" ") {
+				t.Error("Litestream's restore lacks the last commit")
+			}
+			f.powerCut(a)
+			f.holds(f.primary(a), commits)
+		})
+	}
+}
+
+func (s *site) heartbeat() replica.Heartbeat {
+	r, err := replica.Open(s.Context(), s.s3.Options("app"))
+	s.check(err)
+	h, err := r.History(s.Context())
+	s.check(err)
+	beat, err := r.Heartbeat(s.Context(), h.Current)
+	s.check(err)
+	return beat
+}
+
+// A release's epoch has aged, and its heartbeat does not say where to list.
+func TestStartInAnAgedEpoch(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	f.program = buildRelease(t, lastWithoutSeal)
+	a := f.launch(f.add().ballast(2)).healthy()
+	before := a.status()
+	a.stop()
+	f.age(before)
+	a.program = ""
+	f.launch(a).healthy().logged("starting a new epoch")
+	f.store.Stall(failover.MinLease + 2*time.Second) // the new epoch has the long lease too
+	f.commit()
+	commits := f.commits()
+	a.run(0, "safe", "sync", a.db)
+	a.undisturbed()
+	f.holds(f.restored(), commits)
+}
+
+func TestNewBucketRefusesAtRandom(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	random := rand.New(rand.NewPCG(1, 2))
+	f.store.Change(func(b *s3test.Behaviour) { b.NewBucket = func(*http.Request) bool { return random.IntN(10) < 3 } })
+	a := f.start(2)[0]
+	time.Sleep(30 * time.Second)
+	commits := f.commits()
+	a.run(0, "safe", "sync", a.db)
+	a.undisturbed()
+	f.holds(f.restored(), commits)
+}
+
+func TestFailoverOnCeph(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.StartCeph).fleet("app.db")
+	f.promises = true
+	hosts := f.startLarge(2, 2)
+	a, b := hosts[0], hosts[1]
+	f.commit()
+	commits := f.commits()
+	a.run(0, "safe", "sync", a.db)
+	powerOn := f.powerCut(a)
+	f.holds(f.primary(a), commits)
+	powerOn()
+	f.ready()
+	b.stop()
+	commits = f.commits()
+	f.holds(f.primary(b), commits)
+	a.logged(copied)
+	f.holds(f.restoredByLitestream(), commits)
+}
+
+func TestEmptiedPrefixWithVersions(t *testing.T) {
+	s := onS3(t, s3test.StartVersioned)
+	s.host().insert("a").once(0, "complete=true")
+	r, err := replica.Open(t.Context(), s.s3.Options("app"))
+	s.check(err)
+	objects, err := r.List(t.Context(), "", "")
+	s.check(err)
+	for _, o := range objects {
+		s.check(r.Delete(t.Context(), o.Key))
+	}
+	h := s.host()
+	h.run(1, "old versions", "status", s.url)
+	h.run(1, "rclone copy", "restore", s.url, h.db)
+}
+
+func TestReload(t *testing.T) {
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...)
+	f.command = func(h *host) string { return `test -e "$HOME/bad" && exit 7; exec ` + f.application(h) }
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	b.run(0, "not the primary", "reload", f.path(b))
+	first := a.applicationPID()
+	a.run(0, "Restarted", "reload", "--pid", strconv.Itoa(a.cmd.Process.Pid))
+	if pid := f.commit().pid; pid == first || syscall.Kill(first, 0) == nil {
+		t.Errorf("application %d commits after %d", pid, first)
+	}
+	a.run(0, `"restarted": true`, "reload", a.db, "--json")
+	if s := f.ready(); s.Epoch != 1 || a.starts() != 3 {
+		t.Errorf("epoch %d after %d starts", s.Epoch, a.starts())
+	}
+	f.check(os.WriteFile(a.beside("../bad").db, nil, 0o600))
+	a.run(2, "exit status 7", "reload", f.path(a))
+	f.holds(f.primary(a), f.commits())
+	a.exits(2, "exit status 7")
+	a.run(4, "no `holdfast sqlite` process", "reload", f.path(a))
+	a.run(1, "name the database", "reload")
+}
+
+func TestReloadNeedsNoBucket(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	a := f.launch(f.add()).healthy()
+	f.setStalled(true)
+	a.run(0, "Restarted", "reload", a.db)
+	f.commit()
+	f.setStalled(false)
+	other := f.host()
+	other.url += "2"
+	bare := other.replicate().healthy()
+	bare.run(1, "without --exec", "reload", bare.db)
+}
