@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -147,7 +149,11 @@ func Sync(ctx context.Context, path string, timeout time.Duration) (Synced, erro
 	ctx, cancel := context.WithTimeout(ctx, timeout+2*time.Second) // that process may be frozen
 	defer cancel()
 	var reply syncReply
-	if err := statedir.CallControl(ctx, managed, syncRoute, syncRequest{timeout}, &reply); err != nil {
+	call := func() error { return statedir.CallControl(ctx, managed, syncRoute, syncRequest{timeout}, &reply) }
+	if err = call(); errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, io.EOF) { // the socket was just being closed
+		err = call()
+	}
+	if err != nil {
 		return Synced{}, explainControl(path, err)
 	}
 	if reply.Error == "" && file != "" && !layout.Exists(layout.MemberState(layout.RootOf(managed), file)+layout.StateSuffix) {

@@ -61,17 +61,18 @@ func (p *Primary) leaseEnded() error {
 
 // watchPauses follows each pause of the application until ctx ends.
 func (p *Primary) watchPauses(ctx context.Context) {
-	var last child.Pause
+	var followed failover.Instant
 	for running := true; running; {
 		running = p.Lease.Changed.Await(ctx, time.Hour)
-		if pause := p.Lease.LastPause(); pause.Began != last.Began {
-			last = p.followPause(ctx, pause)
+		for pause := p.Lease.LastPause(); pause.Began != followed; pause = p.Lease.LastPause() {
+			followed = pause.Began
+			p.followPause(ctx, pause)
 		}
 	}
 }
 
-// followPause logs a pause, tells of it once, and returns it as it ended.
-func (p *Primary) followPause(ctx context.Context, pause child.Pause) child.Pause {
+// followPause logs a pause, and tells of it once.
+func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	i := alerts.Interruption{Began: time.Now().Add(pause.Began - p.Clock())}
 	p.Log.Warn("paused the application, because the lease could not be renewed", "fence_after", p.keeper.InForce())
 	p.service.Suspend(true)
@@ -97,5 +98,4 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) child.Paus
 	if !told && !p.Notices.HasTold(replica.AlarmBucket) { // whose message names the pause
 		p.Notices.Interrupted(i)
 	}
-	return pause
 }

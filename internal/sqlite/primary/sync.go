@@ -96,7 +96,7 @@ func (m *Monitor) secure(ctx context.Context) error {
 	}
 	began := time.Now()
 	for _, each := range m.withStreams() {
-		each.uploadAtOnce()
+		each.UploadNow.Send()
 	}
 	err := wait.Until(ctx, syncPoll, func() bool {
 		through, _ := m.replicatedThrough()
@@ -109,13 +109,6 @@ func (m *Monitor) secure(ctx context.Context) error {
 		return replica.ErrDamaged
 	}
 	return err
-}
-
-// uploadAtOnce does not wait for the interval.
-func (m *Monitor) uploadAtOnce() {
-	m.p.checkOverwritten()
-	m.sample()
-	m.UploadNow.Send()
 }
 
 // recheckFiles lists the files again. Where that takes many requests, a recent result stands.

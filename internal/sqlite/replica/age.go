@@ -50,6 +50,15 @@ func (r *Replica) listLevels(ctx context.Context, epoch uint64) ([]File, error) 
 	return r.listFiles(ctx, r.levels(epoch), "")
 }
 
+// listRecent is listLevels for counting. The heartbeats of earlier releases name no first increment, so it may leave some out there.
+func (r *Replica) listRecent(ctx context.Context, last Position) ([]File, error) {
+	const usuallyKept = 4000
+	if r.firstIncrement(last.Epoch) == 0 && last.TXID > usuallyKept {
+		return r.listFiles(ctx, r.levels(last.Epoch), r.beforeIncrement(Position{last.Epoch, last.TXID - usuallyKept}))
+	}
+	return r.listLevels(ctx, last.Epoch)
+}
+
 // beforeIncrement returns a key between the increment that leads to p and the one before it.
 func (r *Replica) beforeIncrement(p Position) string {
 	return strings.TrimSuffix(r.Increment(p).Key, ".ltx")

@@ -124,8 +124,8 @@ func (r *Replica) addTotals(ctx context.Context, epochs []uint64, s *Status) err
 		s.Bytes += o.Size
 	}
 	var mu sync.Mutex
-	count := func(in *Replica, number uint64) error {
-		files, err := in.listLevels(ctx, number)
+	count := func(in *Replica, last Position) error {
+		files, err := in.listRecent(ctx, last)
 		mu.Lock()
 		defer mu.Unlock()
 		s.Objects += len(files)
@@ -139,10 +139,10 @@ func (r *Replica) addTotals(ctx context.Context, epochs []uint64, s *Status) err
 	for _, n := range slices.Concat([]uint64{0}, epochs) {
 		all.Go(func() error {
 			beat, _ := r.Heartbeat(ctx, &Epoch{Number: n}) // without it, the listing is only slower
-			err := count(r, n)
+			err := count(r, Position{n, beat.TXID})
 			for _, stream := range beat.Streams {
 				if err == nil && stream.Epoch == n {
-					err = count(r.Streams(n), stream.Number)
+					err = count(r.Streams(n), Position{stream.Number, stream.TXID})
 				}
 			}
 			return err
