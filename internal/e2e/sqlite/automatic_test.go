@@ -178,7 +178,7 @@ func TestFormerPrimaryResumesAfterABucketOutage(t *testing.T) {
 			for _, h := range g.hosts {
 				h.filter(func(r *http.Request) bool { return pass(h, r) })
 			}
-			primary.answers("/health", 503, "no_role")
+			primary.answers("/health", 503, "the application is paused")
 			time.Sleep(15 * time.Second)
 			for _, h := range g.hosts {
 				h.reconnect()

@@ -340,8 +340,10 @@ func (h *host) promote(flags ...string) (p sqlite.Promotion) {
 }
 
 func (h *host) status() (s replica.Status) {
-	_, out, _ := h.try("status", h.url, "--json")
-	h.check(json.Unmarshal([]byte(out), &s))
+	_, out, stderr := h.try("status", h.url, "--json")
+	if err := json.Unmarshal([]byte(out), &s); err != nil {
+		h.Fatalf("status: %v: %s", err, stderr)
+	}
 	return s
 }
 
