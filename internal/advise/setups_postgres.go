@@ -65,11 +65,14 @@ func replicatedOnVolumes(s setup, commit Figure) setup {
 }
 
 func holdfastCluster(n Needs) setup {
+	// A check of the archive takes 13 listings and 6 GETs on the primary, and one of each on both standbys.
+	const checkSeconds = 15.0
+	requests := perSecond{puts: 4 + (13+2)/checkSeconds, gets: 0.2 + (6+2)/checkSeconds}
 	s := setup{
 		name: "holdfast", title: "three holdfast nodes on local disks, quorum commit (ANY 1, preferred)", software: []string{"holdfast"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
 		hostLoss: benchmarked(0), siteLoss: benchmarked(231), downtime: benchmarked(937),
-		burdens: []burden{young}, requests: perSecond{puts: 4, gets: 0.2}, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
+		burdens: []burden{young}, requests: requests, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
 		notes: []string{degrades, "holdfast has no production record yet. --without holdfast shows the alternative."},
 	}
 	s.path.extraMs = 0.25 // TLS and the agents

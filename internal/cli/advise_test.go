@@ -121,10 +121,10 @@ func TestAdviseCosts(t *testing.T) {
 func TestAdvisePricesRequests(t *testing.T) {
 	aws := inputFile(t, strings.Replace(advise.DefaultPrices, "put_per_1000: 0 ", "put_per_1000: 0.005 ", 1))
 	free, charged := adviceFor(t, "").Option("holdfast"), adviceFor(t, "--prices "+aws).Option("holdfast")
-	if c := charged.Cost; c.Requests != 51.84 || math.Abs(c.Monthly-free.Cost.Monthly-51.84) > 0.001 {
-		t.Errorf("four PUTs a second: %+v", c)
+	if c := charged.Cost; c.Requests != 64.8 || math.Abs(c.Monthly-free.Cost.Monthly-64.8) > 0.001 {
+		t.Errorf("four PUTs and a listing a second: %+v", c)
 	}
-	if !strings.Contains(strings.Join(free.Notes, " "), "about 52 USD") || strings.Contains(strings.Join(charged.Notes, " "), "USD") {
+	if !strings.Contains(strings.Join(free.Notes, " "), "about 66 USD") || strings.Contains(strings.Join(charged.Notes, " "), "USD") {
 		t.Errorf("%q, %q", free.Notes, charged.Notes)
 	}
 }
