@@ -93,7 +93,7 @@ func (a *Archive) LoadFrom(ctx context.Context, s Start) (*Catalog, error) {
 }
 
 // Partial reports whether the catalog may lack older backups and WAL.
-func (c *Catalog) Partial() bool { return c.WAL.from.End != 0 }
+func (c *Catalog) Partial() bool { return c.WAL.from.End != 0 && !c.WAL.skipsPruned }
 
 // complete adds the WAL and the other objects to a catalog that has its backups.
 func (a *Archive) complete(ctx context.Context, c *Catalog, x *Index, timeline xlog.Timeline) (_ *Catalog, err error) {

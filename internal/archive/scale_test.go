@@ -294,7 +294,60 @@ func TestFoldingChangesNoResult(t *testing.T) {
 			must(t, err)
 		}
 		same("tracked catalog", tracked, load(whole, 0))
+		reloaded, err := a.Reload(ctx, tracked)
+		must(t, err)
+		same("reloaded catalog", reloaded, load(whole, 0))
 	})
+}
+
+// A tracker begins its listings after the pruned WAL. It still notices what changes before that.
+func TestTrackerAfterAPrune(t *testing.T) {
+	ctx := t.Context()
+	a, store := newMemoryArchive(0)
+	_, err := a.Claim(ctx, testIdentity)
+	must(t, err)
+	h, err := xlog.ParseHistory(3, fmt.Appendf(nil, "1\t%s\tx\n2\t%s\tx\n", xlog.LSN(testSegment+8), xlog.LSN(2*testSegment+8)))
+	must(t, cmp.Or(err, a.PutHistory(ctx, h, 0)))
+	putSegments := func(from, end int) {
+		for n := from; n < end; n++ {
+			must(t, cmp.Or(a.putMarker(ctx, segmentKey(walDir, nthSegment(3, n))), a.putMarker(ctx, segmentKey(checksumDir, nthSegment(3, n)))))
+		}
+	}
+	var tracker Tracker
+	load := func() *Catalog {
+		c, err := tracker.Load(ctx, a)
+		must(t, err)
+		return c
+	}
+	putSegments(10, 60)
+	putBackup(t, a, hour(50), 3, 50)
+	load()
+	for _, want := range []int{40, 0} {
+		c, err := a.Reload(ctx, load())
+		must(t, err)
+		plan, err := c.PlanPrune(Retention{Backups: 1}, hour(60))
+		must(t, cmp.Or(err, a.Prune(ctx, plan)))
+		if plan.Segments != want {
+			t.Errorf("pruned %d segments, want %d", plan.Segments, want)
+		}
+	}
+	tracked := load()
+	if tracked.WAL.from != nthSegment(3, 50) || len(tracked.WAL.histories) != 2 {
+		t.Fatalf("the listing begins at %s, and has the histories %v", tracked.WAL.from.Name(), tracked.WAL.histories)
+	}
+
+	must(t, store.Delete(ctx, historyKey(2)+gzipSuffix))
+	if histories := load().WAL.histories; len(histories) != 1 {
+		t.Errorf("after the loss of a history file: %v", histories)
+	}
+
+	putSegments(10, 50)
+	old := putBackup(t, a, hour(10), 3, 10)
+	c, err := a.Reload(ctx, tracked)
+	must(t, err)
+	if len(c.Backups) != 2 || !c.Restorable(old) {
+		t.Errorf("a backup that was copied back is not restorable: %v", c.Ranges())
+	}
 }
 
 // A mirror repairs an old segment of the copy, and finds one of another history.

@@ -52,7 +52,8 @@ func (t *Tracker) list(ctx context.Context, a *Archive, id Identity) (c *Catalog
 	if err := t.listBackups(ctx, a, c); err != nil {
 		return nil, nil, err
 	}
-	if t.last == nil {
+	needed := firstNeeded(c.Backups, id)
+	if t.last == nil || needed.Compare(t.last.WAL.from) < 0 { // an older backup may have been copied back
 		x, err = a.ListWAL(ctx, id, xlog.Segment{})
 	} else {
 		x = t.last.WAL.clone()
@@ -61,20 +62,27 @@ func (t *Tracker) list(ctx context.Context, a *Archive, id Identity) (c *Catalog
 		}
 		x.archive = a
 		x, err = x.refresh(ctx)
+		if err == nil {
+			err = x.listSkippedHistories(ctx)
+		}
 	}
 	if err != nil {
 		t.ResetBackups()
 		return nil, nil, err
 	}
+	x.skipPruned(needed)
 	t.last = &Catalog{Backups: c.Backups, unfinished: c.unfinished, WAL: &Stream{Index: x}}
 	return c, x, nil
 }
 
 // listBackups takes the older backups from the last catalog, unless the newer ones have changed.
 func (t *Tracker) listBackups(ctx context.Context, a *Archive, c *Catalog) (err error) {
-	if t.last != nil && len(t.last.Backups) > recentBackups && time.Since(t.backupsListed) < olderBackups {
-		n := len(t.last.Backups) - recentBackups
+	if t.last != nil && len(t.last.Backups) > 0 && time.Since(t.backupsListed) < olderBackups {
+		n := max(len(t.last.Backups)-recentBackups, 0)
 		from := t.last.Backups[n].ID
+		if n == 0 && len(t.last.unfinished) > 0 { // it may still be running
+			from = min(from, t.last.unfinished[0].ID)
+		}
 		recent, unfinished, err := a.loadBackups(ctx, from)
 		if err != nil {
 			return err

@@ -9,6 +9,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -84,4 +86,61 @@ func TestChainOnCeph(t *testing.T) {
 	equal(t, "keys after the advice", strings.Join(s.keys(""), "\n"), strings.Join(keys, "\n"))
 	s.verify(0, "passed")
 	s.restores("abcde")
+}
+
+// What an agent does again and again passes nothing that was deleted long ago.
+func TestRoutineListingsSkipDeletedKeys(t *testing.T) {
+	t.Parallel()
+	const aged = 100_000
+	ctx, s, store := t.Context(), newSite(t), s3test.Start(t).Hosted(t, s3test.Behaviour{EntryCost: time.Nanosecond})
+	dst, err := archive.Open(ctx, archive.Options{Options: store.Options("copy")}, "shop")
+	check(t, err)
+	s.use(archive.Options{Options: store.Options("pg")})
+	s.store.Bucket = s.faults.Bucket // which can tell that it has versions
+	p := s.initdb()
+	for p.lsn() < 32<<20 {
+		p.write("a")
+		p.sql("SELECT pg_switch_wal()")
+	}
+	p.removeWAL(wal.SegmentAt(1, 30<<20, 1<<20).Name())
+	p.startShipping(ship.Config{}).backup(p)
+
+	var tracker archive.Tracker
+	var mirror archive.Mirror
+	routines := map[string]func() error{
+		"audit":    func() error { return p.audit().Problem },
+		"schedule": func() error { _, err := tracker.Load(ctx, s.store); return err },
+		"copy":     func() error { _, err := mirror.Update(ctx, dst, s.store, archive.Contained); return err },
+		"standby": func() error {
+			_, err := s.store.Reaches(ctx, archive.Identity{SegmentSize: 1 << 20}, xlog.History{{Timeline: 1}}, p.lsn())
+			return err
+		},
+		"new primary": func() error {
+			p.stopShipping()
+			p.startShipping(ship.Config{}).write("b")
+			p.shipped()
+			tails := "holdfast/tail/" + p.sql("SELECT pg_walfile_name(pg_switch_wal())")
+			eventually(t, "the tails are deleted", func() bool { return len(s.keys(tails)) == 0 })
+			return nil
+		},
+	}
+	for range 2 { // the first listings are complete, and the copy's first is empty
+		check(t, routines["schedule"]())
+		check(t, routines["copy"]())
+	}
+	const old = "000000010000000000000001"
+	for _, key := range []string{
+		"wals/" + old[:16] + "/" + old, "holdfast/checksums/" + old[:16] + "/" + old, "holdfast/tail/" + old,
+		"base/20200101T000000/data.tar", "holdfast/backups/20200101T000000/done", "holdfast/writer.json", "holdfast/pruned.json",
+	} {
+		store.Age("pg/shop/"+key, aged)
+		store.Age("copy/shop/"+key, aged)
+	}
+	for name, run := range routines {
+		store.Costliest()
+		check(t, run())
+		if l := store.Costliest(); l.Passed >= aged {
+			t.Errorf("%s: %+v", name, l)
+		}
+	}
 }

@@ -27,6 +27,11 @@ type Index struct {
 	from   xlog.Segment // where the listing begins
 	recent xlog.Segment // nothing is folded from here on
 	sweep  xlog.Segment // the older page that refresh lists next
+
+	// skipsPruned means that a listing of everything found no segment before from. The history
+	// files before it are still known, and olderHistory is the one that was listed last.
+	skipsPruned  bool
+	olderHistory xlog.Timeline
 }
 
 // entry is what the archive has of one segment.

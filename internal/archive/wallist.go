@@ -45,7 +45,7 @@ func (a *Archive) ListWAL(ctx context.Context, id Identity, from xlog.Segment) (
 // the end of the archive, and one of the older pages in turn.
 func (x *Index) refresh(ctx context.Context) (*Index, error) {
 	if x.recent == x.from {
-		return x.archive.ListWAL(ctx, x.Identity, x.from)
+		return x.relist(ctx)
 	}
 	x = x.clone()
 	part, end, err := x.listChecksums(ctx, x.sweep)
@@ -65,9 +65,24 @@ func (x *Index) refresh(ctx context.Context) (*Index, error) {
 		return nil, err
 	}
 	if x.segments[x.recent].sha256 == "" { // pruned, lost or replaced: what is known of the rest is in doubt
-		return x.archive.ListWAL(ctx, x.Identity, x.from)
+		return x.relist(ctx)
 	}
 	return x, nil
+}
+
+// relist returns a new listing of all WAL from x.from on.
+func (x *Index) relist(ctx context.Context) (*Index, error) {
+	fresh, err := x.archive.ListWAL(ctx, x.Identity, x.from)
+	if err != nil || !x.skipsPruned {
+		return fresh, err
+	}
+	fresh.skipsPruned, fresh.olderHistory = true, x.olderHistory
+	for t, file := range x.histories {
+		if t <= x.from.Timeline {
+			fresh.histories[t] = file
+		}
+	}
+	return fresh, nil
 }
 
 func (x *Index) clone() *Index {

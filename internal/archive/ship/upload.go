@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -24,6 +25,8 @@ const (
 
 	batchBytes   = 32 << 20
 	cleanupDelay = time.Second
+	// uncleanedSegments is how far the deletion of tails is assumed to lag behind the uploads.
+	uncleanedSegments = 2 * archive.MaxBatch
 )
 
 // upload works until the first error. Each call learns from the bucket where to
@@ -41,8 +44,9 @@ func (s *Shipper) upload(ctx context.Context, dir walDir) error {
 			return err
 		}
 		close(resumed)
+		resumedAt := s.Status().Archived
 		g.Go(func() error { return s.uploadSegments(ctx, dir) })
-		g.Go(func() error { return s.deleteTails(ctx, dir) })
+		g.Go(func() error { return s.deleteTails(ctx, dir, resumedAt) })
 		return s.uploadTails(ctx, dir)
 	})
 	return g.Wait()
@@ -228,11 +232,20 @@ func (s *Shipper) uploadTails(ctx context.Context, dir walDir) error {
 	}
 }
 
+// firstUncleaned returns the segment from which on an earlier writer may have left tails. A listing
+// of all tails would pass every one that a versioned bucket has ever had.
+func (s *Shipper) firstUncleaned(ctx context.Context, dir walDir, resumedAt xlog.LSN) xlog.Segment {
+	if bucket.VersioningOf(ctx, s.cfg.Archive.Bucket) == bucket.VersioningOff {
+		return xlog.Segment{}
+	}
+	return dir.segment(resumedAt - min(resumedAt, uncleanedSegments*s.size))
+}
+
 // deleteTails cleans up after stored segments. A bucket that forbids deletion
 // still archives.
-func (s *Shipper) deleteTails(ctx context.Context, dir walDir) error {
+func (s *Shipper) deleteTails(ctx context.Context, dir walDir, resumedAt xlog.LSN) error {
 	var cleaned xlog.LSN
-	var from xlog.Segment // only the first listing passes the markers that a versioned bucket keeps
+	from := s.firstUncleaned(ctx, dir, resumedAt)
 	for failing := false; ; {
 		st, _, err := s.await(ctx, func(st Status, _ mark) bool { return st.Archived > cleaned })
 		wait.Sleep(ctx, cleanupDelay) // a last tail may be on its way

@@ -31,6 +31,7 @@ const (
 	stallTimeout  = 30 * time.Second // without a byte in either direction
 	maxAttempts   = 5
 	deleteWorkers = 16
+	maxPage       = 1000 // keys in one answer to a listing
 )
 
 type s3Bucket struct {
@@ -186,6 +187,9 @@ func (b *s3Bucket) ListFirst(ctx context.Context, prefix, after string, n int) (
 	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: &prefix}
 	if after != "" {
 		in.StartAfter = &after
+	}
+	if n < maxPage { // or the store would read a whole page of its index
+		in.MaxKeys = aws.Int32(int32(n))
 	}
 	var objects []Object
 	for pages := s3.NewListObjectsV2Paginator(b.client, in); pages.HasMorePages() && len(objects) < n; {

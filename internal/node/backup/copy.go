@@ -81,9 +81,10 @@ func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, 
 		}
 		return c.PlanPrune(keep, time.Now())
 	}
-	plan, err := planFor(tracked(ctx, a))
+	c, err := tracked(ctx, a)
+	plan, err := planFor(c, err)
 	if err == nil && !plan.Empty() {
-		if plan, err = planFor(a.Load(ctx, 0)); err == nil {
+		if plan, err = planFor(a.Reload(ctx, c)); err == nil {
 			err = a.Prune(ctx, plan)
 		}
 	}

@@ -53,7 +53,8 @@ type Behaviour struct {
 	// Stalled holds every request until the stall ends or the client gives up.
 	Stalled bool
 	// EntryCost is the time that a listing needs for each old version or deleted key that it
-	// passes, as in a versioned bucket on Ceph.
+	// passes, as in a versioned bucket on Ceph. With this or MaxDeleteMarkers, the bucket says
+	// that it has versions.
 	EntryCost time.Duration
 }
 
@@ -256,6 +257,8 @@ func (h *Hosted) judge(r *http.Request) (status int, body string) {
 		return http.StatusBadRequest, injected("ExpiredToken")
 	case r.Header.Get("If-None-Match") != "": // Backblaze B2 has no conditional writes
 		return http.StatusNotImplemented, injected("NotImplemented")
+	case query.Has("versioning") && r.Method == http.MethodGet && (b.EntryCost > 0 || b.MaxDeleteMarkers > 0):
+		return http.StatusOK, "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 	case query.Has("list-type"):
 		if b.MaxDeleteMarkers > 0 && h.markers(query.Get("prefix"), query.Get("start-after")) > b.MaxDeleteMarkers {
 			return http.StatusGatewayTimeout, injected("GatewayTimeout")
