@@ -7,6 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
 	"os"
 	"path"
 	"path/filepath"
@@ -71,6 +73,8 @@ func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
 	stood := standstill.Watch(t)
 	f = catch(func() {
 		h.logf("steps: %s", formatSteps(steps))
+		store := drawStore(steps)
+		h.logf("bucket: %s a request, and %s for each old version that a listing passes", store.Latency, store.EntryCost)
 		h.bootstrap()
 		h.settle()
 		for _, s := range steps {
@@ -105,7 +109,7 @@ func newHistory(t *testing.T, binary string, steps []step) *history {
 	h := &history{t: t, binary: cmp.Or(binary, testbin.Build(t)), server: s3test.Start(t), failovers: map[uint64]time.Time{}}
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
-	h.store, h.steadyStore = h.server.Hosted(t, s3test.Behaviour{RewriteAcceptEncoding: true}), h.server.Hosted(t, s3test.Behaviour{})
+	h.store, h.steadyStore = h.server.Hosted(t, drawStore(steps)), h.server.Hosted(t, s3test.Behaviour{})
 	h.inbox = &inbox{log: h.logf}
 
 	start := installation{prefix: "pg"}
@@ -127,6 +131,15 @@ func newHistory(t *testing.T, binary string, steps []step) *history {
 		t.Fatal(f)
 	}
 	return h
+}
+
+// drawStore draws the bucket's latency and the cost of its listings. The first step decides them,
+// so that a replay of a history's beginning has the same bucket.
+func drawStore(steps []step) s3test.Behaviour {
+	b := s3test.Behaviour{RewriteAcceptEncoding: true}
+	seed := crc32.ChecksumIEEE([]byte(formatSteps(steps[:min(1, len(steps))])))
+	b.Draw(rand.New(rand.NewPCG(uint64(seed), 0)))
+	return b
 }
 
 func (h *history) openFiles() {

@@ -36,6 +36,7 @@ var tours = map[string]string{
 	"sessions": "long-transaction/2/lasting many-connections/2/lasting vacuum-off/2/lasting",
 	"archive": `bucket-outage/2/lasting:restore bucket-throttle/3:restore incremental-backup damage-object/5:restore damage-object:restore verify
 		lose-tails/3:restore incremental-backup lose-full-backup:restore`,
+	"stalls": "bucket-stall/5:restore bucket-stall/lasting:restore",
 	"pages":  "tablespace damage-page/1:restore damage-page/standby/2",
 	"images": "revert-host revert-all:restore second-writer second-writer/1:restore",
 }
