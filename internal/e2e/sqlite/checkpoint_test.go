@@ -66,8 +66,8 @@ func TestCheckpointWithTheLastUpload(t *testing.T) {
 		a.makeCheckpointDue()
 		pid, err := strconv.Atoi(regexp.MustCompile(`file=app.db .*litestream_pid=(\d+)`).FindStringSubmatch(a.output())[1])
 		a.check(err)
-		a.check(syscall.Kill(pid, syscall.SIGSTOP)) // until the stop has marked the file
-		time.AfterFunc(time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
+		a.check(syscall.Kill(pid, syscall.SIGSTOP)) // until the stop has given its preparation up, and has marked the file
+		time.AfterFunc(3*time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	}, func(*host) {})
 }
 

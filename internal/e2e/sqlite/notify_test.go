@@ -201,8 +201,9 @@ func TestNotifyOnceForAllHosts(t *testing.T) {
 
 func TestNotifyOfABucketOutageOnce(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	for kind, promises := range map[string]bool{"no_role": false, "bucket_unreachable": true} {
-		t.Run(kind, func(t *testing.T) {
+	const kind = replica.AlarmBucket
+	for name, promises := range map[string]bool{"paused": false, "promises": true} {
+		t.Run(name, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet("app.db")
 			r := f.notifying("")
 			f.promises = promises
@@ -214,25 +215,30 @@ func TestNotifyOfABucketOutageOnce(t *testing.T) {
 			})
 			r.hears("resolved " + kind)
 			r.heardOnly("firing "+kind, "resolved "+kind)
+			if r.mentions("the application is paused") == promises {
+				t.Errorf("the message is wrong about the application: %s", r.texts)
+			}
 		})
 	}
 }
 
-// Each outage stops the application, but ends before it could be told.
+// Each outage pauses the application, but ends before it could be told.
 func TestFlakyBucketIsTold(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	r := f.notifying("")
+	f.flags = append(f.flags, "--fence-after", "5s")
 	a := f.launch(f.add()).healthy()
 	for range notify.Gather/notify.Interval + 1 {
-		a.alarms("no_role", a.disconnect)
+		a.alarms(replica.AlarmBucket, a.disconnect)
 		time.Sleep(notify.Interval)
 		a.reconnect()
 		a.healthy()
 		time.Sleep(notify.Gather + notify.Interval)
 	}
-	r.hears("firing no_role")
-	r.hears("resolved no_role")
+	r.hears("firing bucket_unreachable")
+	r.hears("resolved bucket_unreachable")
+	r.heardOnly("event application_interrupted", "firing bucket_unreachable", "resolved bucket_unreachable")
 }
 
 // The application serves throughout, also while only the standbys read the primary's old heartbeat.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -222,6 +223,8 @@ func TestLostLeaseSeals(t *testing.T) {
 			a := hosts[0]
 			y := f.withForeignWriters()
 			f.outage(0, func() {
+				a.logged("paused the application")
+				time.Sleep(primary.MaxPause)
 				a.answers("/health", 503, "no_role").logged(sealedLog)
 				for _, name := range files {
 					a.beside(name).refusesWrites()

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -50,7 +51,10 @@ func TestEveryDescendantEnds(t *testing.T) {
 		"holdfast is killed":  func(h *host) { h.kill() },
 		"its guard is killed": func(h *host) { h.check(syscall.Kill(h.guardPID(), syscall.SIGKILL)); h.exits(2, "guard process") },
 		"holdfast is stopped": func(h *host) { h.stop() },
-		"holdfast is frozen":  func(h *host) { h.check(h.cmd.Process.Signal(syscall.SIGSTOP)) },
+		"holdfast is frozen": func(h *host) {
+			h.check(h.cmd.Process.Signal(syscall.SIGSTOP))
+			time.Sleep(primary.MaxPause)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name == "holdfast is frozen" {
@@ -58,7 +62,7 @@ func TestEveryDescendantEnds(t *testing.T) {
 			}
 			f := onDirectory(t).fleet("app.db")
 			h := f.add()
-			h.automatic("--stop-timeout=200ms", "--exec", `(trap "" TERM; setsid `+f.application(h)+" &); sleep 1000")
+			h.automatic("--stop-timeout=200ms", "--fence-after=5s", "--exec", `(trap "" TERM; setsid `+f.application(h)+" &); sleep 1000")
 			worker := f.commit().pid
 			h.logged("application started")
 			h.logged("cannot guarantee that the application stops")

@@ -71,6 +71,14 @@ func (p *Primary) watchPauses(ctx context.Context) {
 	}
 }
 
+// cannotResume reports whether waiting is of no use: the epoch's record is gone, or the bucket is so slow that the next run needs a longer lease.
+func (p *Primary) cannotResume() bool {
+	var damaged bool
+	m := p.current.Load()
+	m.update(func() { damaged = errors.Is(m.claimErr, replica.ErrDamaged) })
+	return damaged || p.Stretch && !p.keeper.Alone() && p.keeper.Fitting() > p.keeper.Lease
+}
+
 // followPause logs a pause, and tells of it once.
 func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	i := alerts.Interruption{Began: time.Now().Add(pause.Began - p.Clock())}
@@ -83,7 +91,7 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	}
 	first := pause.Began
 	for pause.Began == first && pause.Lasts() && p.Lease.Err() == nil && ctx.Err() == nil {
-		if p.Stretch && !p.keeper.Alone() && p.keeper.Fitting() > p.keeper.Lease { // the next run takes a longer lease
+		if p.cannotResume() {
 			p.Lease.End()
 		}
 		p.Lease.Changed.Await(ctx, pausePoll)

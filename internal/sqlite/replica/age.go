@@ -22,7 +22,7 @@ const (
 	indexRefresh = 30 * time.Minute
 
 	slowRecords = 500 * time.Millisecond  // that old versions may add to a listing of records
-	slowEpoch   = 1500 * time.Millisecond // that deleted increments may add to Litestream's listings
+	slowEpoch   = 2500 * time.Millisecond // that deleted increments may add to Litestream's listings
 )
 
 // firstIncrement returns the TXID below which an epoch has no increments left, or 0.

@@ -91,7 +91,7 @@ func TestOnlyOldVersionsMakeAnEpochAged(t *testing.T) {
 	for _, c := range []struct {
 		base, cost time.Duration
 		want       bool
-	}{{30 * time.Millisecond, time.Second, false}, {30 * time.Millisecond, 5 * time.Second, true}, {3 * time.Second, 0, false}, {time.Hour, 0, false}} {
+	}{{30 * time.Millisecond, 2 * time.Second, false}, {30 * time.Millisecond, 5 * time.Second, true}, {3 * time.Second, 0, false}, {time.Hour, 0, false}} {
 		synctest.Test(t, func(t *testing.T) {
 			b := newAged(t, "epoch-0000000001/0000/0000000000000001-0000000000000001.ltx", c.base, c.cost)
 			if got := New(b).IsAged(t.Context(), Position{1, 9}); got != c.want {
