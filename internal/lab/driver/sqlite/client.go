@@ -41,6 +41,9 @@ func Engine() driver.Engine {
 		if len(cfg.Targets) != 1 || !filepath.IsAbs(cfg.Targets[0]) {
 			return nil, errors.New(`"targets" must be the absolute path of one database`)
 		}
+		if cfg.Options[SyncURL] != "" {
+			return newSyncDialer(d, cfg)
+		}
 		return d, nil
 	}}
 }
