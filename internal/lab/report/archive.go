@@ -198,8 +198,11 @@ func takeoverTime(g *result.Group) string {
 }
 
 func takeoverSentence(g *result.Group) string {
-	if g.Verdict() == result.Broken || len(g.Values("no_survivors")) > 0 || g.Stopped() {
+	if len(g.Values("no_survivors")) > 0 || g.Stopped() {
 		return "FAILED to take over; the full report says why"
+	}
+	if g.Verdict() == result.Broken {
+		return "BROKE its promise; the full report says why"
 	}
 	return ""
 }
