@@ -32,6 +32,7 @@ func Setups() []setup.Kind {
 		sqlitesetup.InPod(),
 		drbd.Kinds(),
 		plain.Controls(),
+		sqlitesetup.Controls(),
 		drbd.Controls(),
 	)
 }

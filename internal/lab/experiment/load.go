@@ -216,7 +216,8 @@ func (l *Load) writeTimeout() time.Duration {
 func besideConfig(c driver.Config, h place.Host, socket string) driver.Config {
 	var own []string
 	for _, t := range c.Targets {
-		if host, _, err := net.SplitHostPort(t); err == nil && host == h.Addr() {
+		host, _, _ := net.SplitHostPort(t)
+		if host == h.Addr() || path.IsAbs(t) { // an embedded database is a file on h
 			own = append(own, t)
 		}
 	}

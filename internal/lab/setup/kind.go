@@ -89,6 +89,9 @@ func (k Kind) Members(archive bool) []Member {
 // Supports reports whether the fault may be injected into the setup.
 func (k Kind) Supports(f Fault) bool { return k.Faults == nil || slices.Contains(k.Faults, f) }
 
+// FailsOverThroughBucket reports whether the spare host takes over when the primary cannot reach the bucket.
+func (k Kind) FailsOverThroughBucket() bool { return k.Bucket && k.Standbys == 0 && k.Heals > 0 }
+
 // Reads reports whether Survivors performs the scan.
 func (k Kind) Reads(s Scan) bool { return k.Scans == nil || slices.Contains(k.Scans, s) }
 

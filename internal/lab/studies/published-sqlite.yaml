@@ -10,6 +10,7 @@ setups:
   - setup: sqlite-litestream-follow
   - setup: holdfast-sqlite
   - setup: holdfast-sqlite-auto
+  - setup: holdfast-sqlite-sync
   # Skipped without rqlited on the PATH.
   - setup: rqlite
   - setup: rqlite-queue
@@ -38,7 +39,7 @@ experiments:
   # Automatic failover, which includes the time to detect the failure.
   - experiment: power-off
     <<: *load
-    setups: [holdfast-sqlite-auto]
+    setups: [holdfast-sqlite-auto, holdfast-sqlite-sync]
     interval_ms: [250]
     repeat: 4
   - experiment: power-off
@@ -46,6 +47,11 @@ experiments:
     setups: [holdfast-sqlite-auto]
     interval_ms: [250]
     size_mb: [1000]
+  # A primary that is cut off must confirm nothing that its successor lacks.
+  - experiment: partition
+    <<: *load
+    setups: [holdfast-sqlite-sync]
+    hold: 1
   - experiment: standby-reads
     setups: *followers
     interval_ms: [1000, 250]

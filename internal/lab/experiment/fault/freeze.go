@@ -58,7 +58,7 @@ func lasting(p experiment.Params) float64 { return p["hold_s"].(float64) + after
 func promoting(spec config.Experiment, on setup.Kind, p experiment.Params) []experiment.Params {
 	var gs []experiment.Params
 	for _, promote := range spec.Promote {
-		if promote && on.Standbys == 0 {
+		if promote && on.Standbys == 0 && !on.FailsOverThroughBucket() {
 			continue
 		}
 		g := experiment.Params{"hold_s": spec.Hold, "promote": promote}

@@ -92,9 +92,10 @@ func strikePartition(ctx context.Context, t *trial) error {
 	if t.env.Params["target"] == aStandby {
 		return t.cutStandby(ctx)
 	}
-	primary, others := t.cluster.Primary(), t.cluster.Standbys()
-	if t.load.Beside() {
-		others = append(others, t.env.Client)
+	primary := t.cluster.Primary()
+	others, err := t.partitionPeers()
+	if err != nil {
+		return err
 	}
 	began := time.Now()
 	for _, o := range others {
@@ -104,6 +105,22 @@ func strikePartition(ctx context.Context, t *trial) error {
 	}
 	t.struck(began, time.Now())
 	return t.while(ctx, "the primary is partitioned", func() error { return healAll(ctx, primary, others...) })
+}
+
+// partitionPeers returns the hosts that a partition cuts the primary off from.
+func (t *trial) partitionPeers() ([]place.Host, error) {
+	if t.env.Kind.FailsOverThroughBucket() { // the client host stays reachable: the embedded driver reports to it
+		a, err := experiment.As[setup.Archiving](t.env)
+		if err != nil {
+			return nil, err
+		}
+		return []place.Host{a.ArchiveEnv().Bucket, a.ArchiveEnv().Spare}, nil
+	}
+	others := t.cluster.Standbys()
+	if t.load.Beside() {
+		others = append(others, t.env.Client)
+	}
+	return others, nil
 }
 
 func cutWays(ctx context.Context, ways any, primary, other place.Host) error {

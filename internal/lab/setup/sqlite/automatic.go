@@ -2,7 +2,9 @@ package sqlite
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
+	"net"
 	"path"
 	"time"
 
@@ -13,46 +15,90 @@ import (
 // standIn is the application of `holdfast sqlite run`. It only shows when holdfast starts it.
 const standIn = `: > "$LAB_SERVING"; exec sleep 100000`
 
+const listenPort = "7481"
+
 func automaticKind() setup.Kind {
-	k := replicatedKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run` on two hosts, which fail over by themselves", 250*time.Millisecond,
-		func() setup.System {
-			return automatic{withStandby{newReplicated(func(r *replicated) tool { return runTool{holdfast{r}} }, true)}}
-		})
+	return runKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run` on two hosts, which fail over by themselves", func() setup.System { return newAutomatic() })
+}
+
+func runKind(name, about string, system func() setup.System) setup.Kind {
+	k := replicatedKind(name, about, 250*time.Millisecond, system)
 	// The lab's writer does not run under --exec, so a bucket outage would not stop it as it stops an application.
 	k.Faults, k.Heals = []setup.Fault{setup.HostPower, setup.HostLost, setup.SiteLost}, 8*time.Second
 	return k
 }
 
 // runTool runs the same command in both roles.
-type runTool struct{ holdfast }
+type runTool struct {
+	holdfast
+	token string // of --listen
+}
 
-func servingFile(n *node) string { return path.Join(n.Host.RunDir(), "sqlite-serving") }
+func servingFile(n *node) string   { return path.Join(n.Host.RunDir(), "sqlite-serving") }
+func listenAddress(n *node) string { return net.JoinHostPort(n.Host.Addr(), listenPort) }
 
 func (t runTool) replicate(ctx context.Context, n *node) error {
 	if _, err := setup.Shell(ctx, n.Host, `rm -f "$1"`, servingFile(n)); err != nil {
 		return err
 	}
-	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", standIn)
+	tokenFile := path.Join(n.Host.RunDir(), "sqlite-token")
+	if err := n.Host.Put(ctx, tokenFile, []byte(t.token), 0o600); err != nil {
+		return err
+	}
+	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", standIn,
+		"--listen", listenAddress(n), "--token-file", tokenFile)
 	cmd.Env = append(cmd.Env, "LAB_SERVING="+servingFile(n))
 	return n.start(ctx, cmd)
 }
 
-func (t runTool) follow(ctx context.Context, n *node) error { return t.replicate(ctx, n) }
+// follow returns when the standby would take over. Until then, the primary may hold the long lease of a single host.
+func (t runTool) follow(ctx context.Context, n *node) error {
+	if n.proc == nil { // a partitioned primary still runs, and becomes a standby by itself
+		if err := t.replicate(ctx, n); err != nil {
+			return err
+		}
+	}
+	api := setup.API{Host: n.Host, Addr: listenAddress(n)}
+	return t.r.await(ctx, "the standby is healthy", func(ctx context.Context) (bool, error) {
+		err := api.Get(ctx, "/health")
+		return err == nil, err
+	})
+}
 
 // automatic is a replicated setup whose recovery the lab only watches.
-type automatic struct{ withStandby }
+type automatic struct {
+	withStandby
+	token string
+}
+
+func newAutomatic() automatic {
+	token := rand.Text()
+	return automatic{withStandby{newReplicated(func(r *replicated) tool { return runTool{holdfast{r}, token} }, true)}, token}
+}
+
+func (a automatic) awaitApplication(ctx context.Context, n *node) error {
+	ctx, cancel := a.within(ctx)
+	defer cancel()
+	err := setup.Until(ctx, n.Host.Name()+" has started the application", func() (bool, error) {
+		_, err := n.Host.Get(ctx, servingFile(n))
+		return err == nil, n.exited()
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", setup.ErrNoStart, err)
+	}
+	return nil
+}
 
 func (a automatic) Recover(ctx context.Context) (setup.Recovery, error) {
 	a.primary.proc = nil
+	return a.TakeOver(ctx)
+}
+
+// TakeOver implements setup.Promoter.
+func (a automatic) TakeOver(ctx context.Context) (setup.Recovery, error) {
 	began := time.Now()
-	ctx, cancel := a.within(ctx)
-	defer cancel()
-	err := setup.Until(ctx, "the standby has started the application", func() (bool, error) {
-		_, err := a.spare.Host.Get(ctx, servingFile(a.spare))
-		return err == nil, a.spare.exited()
-	})
-	if err != nil {
-		return setup.Recovery{}, fmt.Errorf("%w: %w", setup.ErrNoStart, err)
+	if err := a.awaitApplication(ctx, a.spare); err != nil {
+		return setup.Recovery{}, err
 	}
 	now := time.Now()
 	a.primary, a.spare = a.spare, a.primary
@@ -63,7 +109,7 @@ func (a automatic) Recover(ctx context.Context) (setup.Recovery, error) {
 	}, nil
 }
 
-// Rejoin starts the same command on whatever the former primary's disk still holds.
+// Rejoin starts the same command on whatever the former primary's disk still holds, unless it still runs.
 func (a automatic) Rejoin(ctx context.Context) (setup.Recovery, error) {
 	if err := setup.PowerOn(ctx, a.spare.Host); err != nil {
 		return setup.Recovery{}, err
@@ -81,5 +127,5 @@ func (a automatic) Rejoin(ctx context.Context) (setup.Recovery, error) {
 	if err != nil {
 		return setup.Recovery{}, fmt.Errorf("%w: %w", setup.ErrNotWhole, err)
 	}
-	return setup.Recovery{How: "the former primary was powered on and rejoined as a standby", Done: time.Now()}, nil
+	return setup.Recovery{How: "the former primary rejoined as a standby", Done: time.Now()}, nil
 }

@@ -23,6 +23,7 @@ func Kinds() []setup.Kind {
 		replicatedKind("holdfast-sqlite", "sqlite-full with `holdfast sqlite replicate`, `follow` and `promote`", 250*time.Millisecond,
 			func() setup.System { return withStandby{newReplicated(newHoldfast, true)} }),
 		automaticKind(),
+		syncKind(),
 	}
 }
 
