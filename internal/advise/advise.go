@@ -151,8 +151,8 @@ func (o *Option) judge(n Needs, in *Inputs) {
 	if n.OnlineMaintenance && !s.switchover {
 		o.reject(inconvenient, "every restart is downtime")
 	}
-	if s.changesApp && !n.AppCanChange {
-		o.reject(inconvenient, "the application must change to an HTTP API (--app-can-change)")
+	if s.appChange != "" && !n.AppCanChange {
+		o.reject(inconvenient, "the application must "+s.appChange+" (--app-can-change)")
 	}
 	if planned := n.plannedGB(); planned > o.Cost.capacityGB {
 		o.reject(unsafe+math.Log1p(planned)-math.Log1p(o.Cost.capacityGB),

@@ -101,7 +101,7 @@ func describe(o *Option, n Needs) fileData {
 	if uses("drbd") {
 		d.Class, d.LabDisk, d.files = "piraeus-replicated", drbdDisk, append(d.files, "storageclass.yaml")
 	}
-	if n.Kubernetes && !s.changesApp && !uses("patroni") && s.name != "litestream" { // the lab has these on plain hosts only
+	if n.Kubernetes && s.name != "rqlite" && !uses("patroni") && s.name != "litestream" { // the lab has these on plain hosts only
 		d.Place = "kubernetes"
 	}
 	return d
@@ -118,7 +118,7 @@ func configFiles(s setup, n Needs) []string {
 		return []string{"patroni-dcs.yaml", "pgbackrest.conf"}
 	case uses("pgbackrest"):
 		return []string{"archive.conf", "pgbackrest.conf"}
-	case s.name == "holdfast-auto":
+	case s.name == "holdfast-auto", s.name == "holdfast-sync":
 		return []string{"host.env"}
 	case uses("litestream") && uses("holdfast"):
 		return []string{"primary.env", "standby.env"}[:s.servers]

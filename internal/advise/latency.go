@@ -8,6 +8,7 @@ import (
 // commitPath is what one client's commit waits for, in sequence.
 type commitPath struct {
 	flushes, trips float64
+	bucketTrips    float64
 	standby        bool // a Postgres standby takes part
 	extraMs        float64
 }
@@ -17,6 +18,8 @@ var quorumPath = commitPath{flushes: 2, trips: 1, standby: true}
 
 const (
 	sqliteCPUMs = 0.05
+	// bucketTripMs is assumed for a request to a bucket in another location.
+	bucketTripMs = 30
 
 	// The CPU time of another machine, relative to the published servers', spans about this range.
 	// After a calibration it is taken to be within slowerCPU either way.
@@ -97,6 +100,10 @@ func (m model) commit(s setup, in *Inputs) Figure {
 	}
 	f := predicted(cpu+s.path.flushes*m.flushMs[s.disk]+s.path.trips*m.tripMs,
 		fmt.Sprintf("%.2f ms CPU + %g × %.2f ms flush + %g × %.2f ms round trip", cpu, s.path.flushes, m.flushMs[s.disk], s.path.trips, m.tripMs))
+	if trips := s.path.bucketTrips; trips > 0 {
+		f.Ms += trips * bucketTripMs
+		f.Basis += fmt.Sprintf(" + %g × %d ms to the bucket", trips, bucketTripMs)
+	}
 	f.Simulated = flush.Simulated
 	fastest := fasterCPU
 	if calibrated := m.fitted && !s.path.standby || m.standbyFitted && s.path.standby; calibrated && !m.unsteady {

@@ -18,6 +18,7 @@ var (
 	needsBucket = burden{"a bucket outage stops the application", "it keeps serving in a bucket outage"}
 	ownScript   = burden{"you write the promotion script", ""}
 	anotherAPI  = burden{"the application must use an HTTP API", ""}
+	callsSync   = burden{"the application must call POST /sync", ""}
 	perDatabase = burden{"each database runs three instances", ""}
 )
 

@@ -37,9 +37,9 @@ type setup struct {
 
 	commit, hostLoss, siteLoss, downtime Figure // commit is absent if nobody published it
 
-	manual     bool // a person starts the recovery
-	switchover bool // a host can be rebooted with a pause of seconds
-	changesApp bool
+	manual     bool   // a person starts the recovery
+	switchover bool   // a host can be rebooted with a pause of seconds
+	appChange  string // what the application must do, if it cannot stay as it is
 	never      string // why it is not recommended for any needs
 	burdens    []burden
 	requests   perSecond

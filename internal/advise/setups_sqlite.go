@@ -31,6 +31,8 @@ func sqliteSetups(n Needs) []setup {
 	automatic.notes = []string{"A longer --fence-after rides out longer bucket outages, and slows a failover by as much."}
 	automatic.requests.puts++ // each renewal of the lease also lists
 
+	synced := withSync(automatic)
+
 	volume := onVolume(setup{
 		name: "sqlite-volume", title: "SQLite on a network volume, backed up by Litestream", software: []string{"litestream"},
 		path: commitPath{flushes: 1}, commit: cited("S", 2.43), notes: []string{lagAlarm}, lab: "sqlite-full",
@@ -46,7 +48,7 @@ func sqliteSetups(n Needs) []setup {
 	}.shippedByLitestream(n, false)
 	rqlite := setup{
 		name: "rqlite", title: "three rqlite voters on local disks",
-		disk: Local, servers: 3, copies: 3, path: commitPath{flushes: 2, trips: 1, extraMs: 2.75}, switchover: true, changesApp: true,
+		disk: Local, servers: 3, copies: 3, path: commitPath{flushes: 2, trips: 1, extraMs: 2.75}, switchover: true, appChange: "change to an HTTP API",
 		commit: cited("S", 3.7), hostLoss: predicted(0, "a write waits for a majority"), downtime: cited("S", second),
 		burdens: []burden{anotherAPI}, lab: "rqlite", labFailsOver: true,
 		notes: []string{"Clients must know every node, use short timeouts and retry idempotently. One request is one transaction."},
@@ -55,7 +57,25 @@ func sqliteSetups(n Needs) []setup {
 	if n.Kubernetes {
 		litestream = asSidecar(litestream, n)
 	}
-	return []setup{single, litestream, volume, standby, follow, automatic, drbd, rqlite}
+	return []setup{single, litestream, volume, standby, follow, automatic, synced, drbd, rqlite}
+}
+
+// withSync has the application confirm each commit with POST /sync.
+func withSync(s setup) setup {
+	s.name, s.title, s.lab = "holdfast-sync", "SQLite under `holdfast sqlite run` on two servers, with a sync before each confirmation", "holdfast-sqlite-sync"
+	s.path.bucketTrips, s.appChange = 3, "call POST /sync"
+	s.hostLoss = predicted(0, "a confirmed commit is in the bucket")
+	s.siteLoss = s.hostLoss
+	s.burdens = []burden{young, needsBucket, callsSync}
+	s.notes = []string{
+		"Call POST /sync after a commit, and confirm the commit only after a 200. Other commits can still be lost.",
+		"A sync takes three round trips to the bucket. The lab's bucket is local, so add yours to a latency from the lab.",
+	}
+	// Concurrent syncs share a round of one PUT, two LISTs and one GET. The standby reads each upload too.
+	rounds := second / (s.path.bucketTrips * bucketTripMs)
+	s.requests.puts += 3 * rounds
+	s.requests.gets += 2 * rounds
+	return s
 }
 
 // asSidecar runs Litestream in the application's pod. On a new node, an init container restores the database.

@@ -82,7 +82,7 @@ func (o *adviseFlags) registerNeeds(cmd *cobra.Command) {
 	override("size", "`SIZE` of the data (default 10GB; SQLite 1GB)", gb, func(n *advise.Needs, v float64) { n.SizeGB = v })
 	override("growth", "`SIZE` by which it grows each month", gb, func(n *advise.Needs, v float64) { n.GrowthGB = v })
 	f.BoolVar(&o.given.OnlineMaintenance, "online-maintenance", false, "reboots and minor upgrades may pause writes for seconds at most")
-	f.BoolVar(&o.given.AppCanChange, "app-can-change", false, "the application can be rewritten for another API")
+	f.BoolVar(&o.given.AppCanChange, "app-can-change", false, "the application can call POST /sync, or be rewritten for another API")
 	f.BoolVar(&o.given.HasDRBD, "has-drbd", false, "Piraeus (DRBD) already runs in the cluster")
 	f.UintVar(&o.given.Databases, "databases", 0, "how many separate databases you will run; up to 3 favours DRBD")
 	f.StringSliceVar(&o.given.Without, "without", nil, "exclude setups or software by `NAME`, such as holdfast or drbd")

@@ -73,6 +73,13 @@ func TestAdviseChooses(t *testing.T) {
 
 		s + "--max-downtime 5s --app-can-change": "rqlite",
 
+		// SQLite without loss.
+		"--engine sqlite --max-loss 0 --max-downtime 10s --app-can-change":                   "holdfast-sync",
+		"--engine sqlite --max-loss 0 --max-downtime 10s --app-can-change --max-commit 50ms": "rqlite",
+		"--engine sqlite --max-loss 0 --max-downtime 10s":                                    "nearest sqlite-volume", // the sync needs --app-can-change
+		"--engine sqlite --max-site-loss 0 --app-can-change":                                 "holdfast-sync",
+		"--engine sqlite --max-loss 0 --app-can-change":                                      "sqlite-volume",
+
 		"":                                     "holdfast",
 		"--without holdfast":                   "patroni",
 		"--max-downtime 1h":                    "pg-volume",
@@ -223,7 +230,7 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 		"--max-downtime 30s --max-site-loss 5s": "patroni",
 		"--kubernetes --max-downtime 8min":      "pg-volume patroni",
 		"--kubernetes":                          "pg-volume pg-local cnpg pg-drbd holdfast holdfast-volumes cnpg-volumes",
-		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow holdfast-auto rqlite",
+		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow holdfast-auto holdfast-sync rqlite",
 		"--engine sqlite --kubernetes":          "litestream sqlite-volume sqlite-drbd",
 	} {
 		for setup := range strings.FieldsSeq(setups) {
