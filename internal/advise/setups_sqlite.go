@@ -28,7 +28,7 @@ func sqliteSetups(n Needs) []setup {
 	automatic.name, automatic.title, automatic.lab = "holdfast-auto", "SQLite under `holdfast sqlite run` on two servers, with automatic failover", "holdfast-sqlite-auto"
 	automatic.manual, automatic.downtime = false, predicted(8*second, "a lease of 5 s, a margin of 1 s, and the promotion")
 	automatic.burdens = []burden{young, needsBucket}
-	automatic.notes = []string{"A longer --fence-after rides out longer bucket outages, and slows a failover by as much."}
+	automatic.notes = []string{"Give each host --peer-address, so that the application keeps running in a bucket outage."}
 	automatic.requests.puts++ // each renewal of the lease also lists
 
 	synced := withSync(automatic)

@@ -3,29 +3,44 @@ package sqlite
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 )
 
-// BenchmarkFailover measures the time from a power cut to the next commit to every file.
+// BenchmarkFailover measures the time from a power cut to the next commit to every file, and the age of the oldest lost commit.
 func BenchmarkFailover(b *testing.B) {
 	for name, files := range map[string][]string{"one-file": fourFiles[:1], "four-files": fourFiles} {
 		b.Run(name, func(b *testing.B) {
 			f := onS3For(b).fleet(files...)
+			if len(files) == 1 { // it commits every 20 ms
+				f.command = func(h *host) string { return strings.TrimPrefix(h.writer(), "--exec=") }
+			}
 			f.start(2)
-			var total, worst time.Duration
+			var total, worst, totalLoss, worstLoss time.Duration
 			for b.Loop() {
-				old, began := f.primary(nil), time.Now()
+				time.Sleep(rand.N(time.Second)) // out of step with the uploads
+				old, began, earlier := f.primary(nil), time.Now(), len(f.commits())
 				powerOn := f.powerCut(old)
-				f.primary(old)
+				rows := setOf(f.primary(old).rows())
 				gap := time.Unix(0, f.commit().at).Sub(began)
 				total, worst = total+gap, max(worst, gap)
+				var loss time.Duration
+				for _, c := range slices.Backward(f.commits()[:earlier]) {
+					if rows[c.value] {
+						break
+					}
+					loss = began.Sub(time.Unix(0, c.at))
+				}
+				totalLoss, worstLoss = totalLoss+loss, max(worstLoss, loss)
 				powerOn()
 				f.ready()
 			}
 			b.ReportMetric(total.Seconds()/float64(b.N), "mean-s")
 			b.ReportMetric(worst.Seconds(), "worst-s")
+			b.ReportMetric(totalLoss.Seconds()*1000/float64(b.N), "mean-lost-ms")
+			b.ReportMetric(worstLoss.Seconds()*1000, "worst-lost-ms")
 		})
 	}
 }
@@ -63,7 +78,7 @@ func BenchmarkIdleCost(b *testing.B) {
 // BenchmarkDeploy measures the longest time between two commits when a primary restarts. The difference between two latencies gives the round trips.
 func BenchmarkDeploy(b *testing.B) {
 	for _, latency := range []time.Duration{30 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond} {
-		for name, hosts := range map[string]int{"restart": 1, "handover": 2, "reload": 1} {
+		for name, hosts := range map[string]int{"restart": 1, "handover": 2, "promote": 2, "reload": 1} {
 			b.Run(fmt.Sprint(latency, "/", name), func(b *testing.B) {
 				f := onS3For(b).fleet("app.db")
 				f.startLarge(hosts, 2)
@@ -72,9 +87,12 @@ func BenchmarkDeploy(b *testing.B) {
 				for b.Loop() {
 					time.Sleep(2*time.Second + rand.N(time.Second)) // out of step with the heartbeats
 					old, last := f.primary(nil), f.commit()
-					if name == "reload" {
+					switch name {
+					case "reload":
 						old.run(0, "Restarted", "reload", old.db)
-					} else {
+					case "promote":
+						f.primaryFirst()[1].promote("--planned")
+					default:
 						old.stop()
 						f.launch(old)
 					}
