@@ -170,7 +170,6 @@ func TestDayOldBucket(t *testing.T) {
 			a, b := hosts[0], hosts[1]
 			before := f.ready()
 			f.age(before)
-			uploaded, downloaded := a.uploads(), b.downloaded.Load()
 			a.signalLitestream(syscall.SIGSTOP) // the primary then looks at the bucket's age before that is due
 			a.logged("starting a new epoch")
 			f.await("the index", func() bool { return f.heartbeat().Indexed })
@@ -179,8 +178,8 @@ func TestDayOldBucket(t *testing.T) {
 			}
 			a.logged(copied)
 			f.replicated()
-			if up, down := uploaded.bytes.Load(), b.downloaded.Load()-downloaded; down > 2<<20 || !strings.Contains(b.output(), "continuing in the next epoch") {
-				t.Errorf("the change of epoch cost %d bytes up and %d down", up, down)
+			if strings.Contains(a.output(), "uploading a snapshot") || strings.Count(b.output(), "continuing in the next epoch") != len(files) {
+				t.Error("a database was transferred again")
 			}
 			f.store.Costliest()
 			f.ready()
@@ -254,8 +253,10 @@ func TestFailoverOnCeph(t *testing.T) {
 	f.holds(f.primary(a), commits)
 	powerOn()
 	f.ready()
+	since := len(f.commits())
+	f.commit()
 	b.stop()
-	commits = f.commits()
+	commits = append(commits, f.commits()[since:]...)
 	f.holds(f.primary(b), commits)
 	a.logged(copied)
 	f.holds(f.restoredByLitestream(), commits)

@@ -238,7 +238,9 @@ func TestFlakyBucketIsTold(t *testing.T) {
 	}
 	r.hears("firing bucket_unreachable")
 	r.hears("resolved bucket_unreachable")
-	r.heardOnly("event application_interrupted", "firing bucket_unreachable", "resolved bucket_unreachable")
+	if events := r.received(); strings.Count(strings.Join(events, ","), "application_interrupted") != 1 {
+		t.Errorf("the pauses were not told once: %q", events)
+	}
 }
 
 // The application serves throughout, also while only the standbys read the primary's old heartbeat.

@@ -150,7 +150,7 @@ func (c *DirectoryCopy) follow(ctx context.Context) error {
 		if err := c.enterStream(ctx, e, m); err != nil && !errors.Is(err, ErrGap) {
 			return err
 		}
-		c.useEpoch(m.File, e.Epoch)
+		c.UseEpoch(m.File, e.Epoch)
 		if onStream(e, m) {
 			if err := m.Advance(ctx, e.TXID); reached(e, m) || err != nil && !errors.Is(err, ErrGap) {
 				return err
@@ -196,7 +196,7 @@ func (c *DirectoryCopy) enterStream(ctx context.Context, e dbfile.Entry, m *File
 		return err
 	}
 	for _, next := range route {
-		c.useEpoch(m.File, at.Epoch)
+		c.UseEpoch(m.File, at.Epoch)
 		if err := m.Advance(ctx, next.TXID); err != nil || m.Dir.Position.TXID != next.TXID {
 			return err
 		}

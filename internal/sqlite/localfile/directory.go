@@ -72,7 +72,7 @@ func (d *Directory) MemberFile(name string) *File {
 // OpenMember also locks the file's state directory, and points it at the streams of an epoch.
 func (d *Directory) OpenMember(name string, epoch uint64) (m *File, err error) {
 	m = d.MemberFile(name)
-	d.useEpoch(m, epoch)
+	d.UseEpoch(m, epoch)
 	if err := os.MkdirAll(filepath.Dir(layout.MemberState(d.root, name)), 0o700); err != nil {
 		return nil, err
 	}
@@ -83,7 +83,8 @@ func (d *Directory) OpenMember(name string, epoch uint64) (m *File, err error) {
 	return m, err
 }
 
-func (d *Directory) useEpoch(m *File, epoch uint64) {
+// UseEpoch points a database at the streams of an epoch.
+func (d *Directory) UseEpoch(m *File, epoch uint64) {
 	m.Replica, m.Bucket.URL = d.catalog.Replica.Streams(epoch), strings.TrimSuffix(d.catalog.Bucket.URL, "/")+"/"+replica.StreamsDir(epoch)
 }
 

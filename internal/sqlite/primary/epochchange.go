@@ -3,10 +3,14 @@ package primary
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 const (
@@ -88,7 +92,8 @@ func (p *Primary) changeEpoch() error {
 		}
 	}
 	if continues && m.files != nil {
-		m.linked, m.files.predecessor = true, &last
+		left := &inheritance{last: last}
+		m.linked, m.files.inheritance, old.files.heir = true, left, left
 	}
 	old.stop()
 	m.state, m.probation = old.state, old.probation
@@ -136,4 +141,67 @@ func (p *Primary) CarryOver(b replica.Base, e *replica.Epoch) (increment []byte,
 		return nil, errors.New("the WAL no longer continues the last upload")
 	}
 	return increment, nil
+}
+
+// inheritance is the databases of a directory between two epochs. They stay open, or the application's last connection would delete their WALs.
+type inheritance struct {
+	last replica.Heartbeat // of the earlier epoch
+
+	mu      sync.Mutex
+	members []*member
+}
+
+// take ends a member's replication, and pins its WAL. A nil inheritance closes the file, and so does one that cannot continue from it.
+func (i *inheritance) take(f *member) {
+	if i == nil {
+		f.shut()
+		return
+	}
+	f.stop()
+	m := f.monitor
+	if f.suspended || f.leaving.Load() || !f.writer.PinWAL(m.Epoch, m.Position(), f.killLitestream) {
+		f.shut()
+		return
+	}
+	m.stop()
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.members = append(i.members, f)
+}
+
+// inherit continues the streams of the last epoch from their entries in the catalog. The first scan opens the other databases.
+func (s *fileSet) inherit(ctx context.Context, entries []dbfile.Entry) {
+	if s.inheritance == nil {
+		return
+	}
+	var starts sync.WaitGroup
+	defer starts.Wait()
+	for _, old := range s.inheritance.members {
+		starts.Go(func() {
+			f := &member{Primary: old.Primary, set: s, name: old.name}
+			if !f.continueStream(ctx, entries) {
+				f.shut()
+				return
+			}
+			f.stop = routine.Background(context.WithoutCancel(ctx), f.supervise)
+			s.update(func() { s.members[f.name] = f })
+		})
+	}
+}
+
+func (f *member) continueStream(ctx context.Context, entries []dbfile.Entry) bool {
+	epoch, last := f.set.monitor.Epoch, f.monitor.Epoch.Number
+	i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Epoch == epoch.Parent.Epoch && e.Stream == last })
+	if i < 0 {
+		return false
+	}
+	stream, err := f.nextStream()
+	if err != nil {
+		return false
+	}
+	f.Directory.UseEpoch(f.File, epoch.Number)
+	f.replaceEpoch, f.retry = f.changeStream, nil
+	m := newMonitor(f.Primary, stream, 0, nil)
+	base := replica.Base{Position: replica.Position{Epoch: entries[i].Epoch, TXID: entries[i].TXID}, Stream: last}
+	return m.continueFrom(ctx, base, f.set.inheritance.last) && f.launchStream(m) == nil
 }

@@ -46,7 +46,8 @@ type fileSet struct {
 	bases    map[string]*localfile.Base // for the first stream of each promoted file
 	started  chan error
 
-	predecessor *replica.Heartbeat // of this host's last epoch, if this one continues its streams
+	inheritance *inheritance // from this host's last epoch, if this one continues its streams
+	heir        *inheritance // for the next epoch; set before the monitor stops
 	scanNow     routine.Signal
 
 	scanning           chan struct{} // a lock; a wait for a sync.Mutex would stop the simulator's clock
@@ -102,6 +103,7 @@ func (s *fileSet) run(ctx context.Context) {
 	}
 	entries, err := s.monitor.p.DB.Catalog()
 	s.update(func() { s.saved, s.fault = entries, err })
+	s.inherit(ctx, entries)
 	if err == nil {
 		s.scan(ctx, scanFirst)
 	}
@@ -120,7 +122,7 @@ func (s *fileSet) run(ctx context.Context) {
 	jobs.Go(func() { s.keepRecording(ctx) })
 	jobs.Wait()
 	for _, f := range s.list() {
-		jobs.Go(f.shut)
+		jobs.Go(func() { s.heir.take(f) })
 	}
 	jobs.Wait()
 }

@@ -67,7 +67,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 		f.Dir.RemoveInspections(stream.Number)
 		err = f.launchStream(newMonitor(f.Primary, stream, known.TXID, s.verifiedEarlier(known)))
 	} else if err = f.writer.PrepareWrites(); err == nil {
-		err = f.beginStream(ctx, known)
+		err = f.beginStream()
 	}
 	if err == nil {
 		f.stop = routine.Background(context.WithoutCancel(ctx), f.supervise)
@@ -91,22 +91,16 @@ func (f *member) nextStream() (*replica.Epoch, error) {
 	return localfile.StreamOf(f.set.monitor.Epoch.Database, f.name, number), err
 }
 
-// beginStream continues the database's stream of this host's last epoch, builds on the base of a promoted file, or uploads a snapshot.
-func (f *member) beginStream(ctx context.Context, known dbfile.Entry) error {
+// beginStream builds on the base of a promoted file, or uploads a snapshot.
+func (f *member) beginStream() error {
 	stream, err := f.nextStream()
 	if err != nil {
 		return err
 	}
-	m, last := newMonitor(f.Primary, stream, 0, nil), f.set.predecessor
-	if last != nil && known.Epoch == f.set.monitor.Epoch.Parent.Epoch {
-		base := replica.Base{Position: replica.Position{Epoch: known.Epoch, TXID: known.TXID}, Stream: known.Stream}
-		if m.continueFrom(ctx, base, *last) {
-			return f.launchStream(m)
-		}
-	}
 	if err := f.writer.PrepareEpoch(stream, 0); err != nil {
 		return err
 	}
+	m := newMonitor(f.Primary, stream, 0, nil)
 	m.buildOn(f.set.bases[f.name])
 	return f.launchStream(m)
 }
