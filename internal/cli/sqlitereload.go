@@ -20,7 +20,7 @@ func newSQLiteReloadCmd(env Env) *cobra.Command {
 		Use:   "reload [DB]",
 		Short: "Restart only the application",
 		Long: `Stop the application of --exec and start it again, with the same command and environment. The primary stays,
-and nothing waits for the bucket. "systemctl reload" runs this command. On a standby it does nothing.
+and the restart needs no bucket. "systemctl reload" runs this command. On a standby it does nothing.
 
 It returns when the application has answered --health-url, or has run for a second. Otherwise the exit code is 2.`,
 		Example: `  holdfast sqlite reload app.db`,
@@ -53,6 +53,6 @@ func printReloaded(w io.Writer, r sqlite.Reloaded) {
 	if r.Restarted {
 		fmt.Fprintf(w, "Restarted the application in %.1f s.\n", r.Seconds)
 	} else {
-		fmt.Fprintln(w, "This host is not the primary, so it runs no application. It starts the installed version when it takes over.")
+		fmt.Fprintln(w, "This host is a standby, so it runs no application. It starts the installed version when it takes over.")
 	}
 }

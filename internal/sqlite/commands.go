@@ -37,7 +37,7 @@ type Synced struct {
 
 // Reloaded is the outcome of a reload.
 type Reloaded struct {
-	Restarted bool    `json:"restarted"` // false on a host that runs no application at present
+	Restarted bool    `json:"restarted"` // false on a standby
 	Seconds   float64 `json:"seconds"`
 }
 
@@ -198,8 +198,10 @@ func explainControl(path string, err error) error {
 	switch {
 	case errors.Is(err, statedir.ErrNotRunning):
 		return errkind.Refuse("no `holdfast sqlite` process manages %s: check the path, or start it", path)
+	case errors.Is(err, statedir.ErrUnknownRoute):
+		return errkind.Invalid("the process that manages %s runs an earlier release of holdfast: restart it first", path)
 	case errors.Is(err, fs.ErrPermission):
 		return errkind.Invalid("%w: run as the user of `holdfast sqlite`", err)
 	}
-	return fmt.Errorf("the process that manages %s gave no result, and may have ended or need an upgrade: %w", path, err)
+	return fmt.Errorf("the process that manages %s gave no result, and may have ended: %w", path, err)
 }

@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -282,7 +285,7 @@ func TestReload(t *testing.T) {
 	f.command = func(h *host) string { return `test -e "$HOME/bad" && exit 7; exec ` + f.application(h) }
 	hosts := f.start(2)
 	a, b := hosts[0], hosts[1]
-	b.run(0, "not the primary", "reload", f.path(b))
+	b.run(0, "is a standby", "reload", f.path(b))
 	first := a.applicationPID()
 	a.run(0, "Restarted", "reload", "--pid", strconv.Itoa(a.cmd.Process.Pid))
 	if pid := f.commit().pid; pid == first || syscall.Kill(first, 0) == nil {
@@ -303,8 +306,21 @@ func TestReload(t *testing.T) {
 func TestReloadNeedsNoBucket(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	a := f.launch(f.add()).healthy()
+	f.command = func(h *host) string { return `test -e "$HOME/bad" && exit 7; exec ` + f.application(h) }
+	f.setLatency(300 * time.Millisecond)
+	a := f.launch(f.add())
+	a.answers("/health", http.StatusServiceUnavailable, "starting").run(0, "Restarted", "reload", a.db)
+	f.setLatency(0)
+	a.healthy()
+
+	// A bad version comes and goes during a stall.
 	f.setStalled(true)
+	bad := a.beside("../bad").db
+	f.check(os.WriteFile(bad, nil, 0o600))
+	a.run(2, "exit status 7", "reload", a.db)
+	a.answers("/primary", http.StatusServiceUnavailable, "application_failing")
+	f.check(os.Remove(bad))
+	f.commit()
 	a.run(0, "Restarted", "reload", a.db)
 	f.commit()
 	f.setStalled(false)
@@ -312,4 +328,54 @@ func TestReloadNeedsNoBucket(t *testing.T) {
 	other.url += "2"
 	bare := other.replicate().healthy()
 	bare.run(1, "without --exec", "reload", bare.db)
+}
+
+// systemd holds the next reload, which may be the rollback, until this one has ended.
+func TestReloadFailsSoonIfTheHealthURLAnswersWithAnError(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	var status atomic.Int64
+	status.Store(http.StatusOK)
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
+	t.Cleanup(app.Close)
+	a := onDirectory(t).host().automatic(idleApplication, "--health-url", app.URL).healthy()
+	status.Store(http.StatusInternalServerError)
+	a.run(2, "restart: --health-url: it returns 500", "reload", a.db)
+	status.Store(http.StatusServiceUnavailable) // as a server does that is warming up
+	time.AfterFunc(5*time.Second, func() { status.Store(http.StatusOK) })
+	a.run(0, "Restarted", "reload", a.db)
+}
+
+// The release stops without a seal. Its host returns with today's holdfast before the standby has claimed.
+func TestUpgradeOfThePrimaryLeavesItsFileUnchanged(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	a, b := f.add(), f.add()
+	a.program = buildRelease(t, lastWithoutSeal)
+	f.launch(a).healthy()
+	f.launch(b)
+	f.ready()
+	announced, claimed := make(chan struct{}), make(chan struct{})
+	announce, claim := sync.OnceFunc(func() { close(announced) }), sync.OnceFunc(func() { close(claimed) })
+	t.Cleanup(func() { announce(); claim() })
+	b.filter(func(r *http.Request) bool {
+		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/bids/") {
+			<-announced
+		} else if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/outcomes/") {
+			claim()
+		}
+		return true
+	})
+	a.stop()
+	a.filter(func(r *http.Request) bool {
+		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/heartbeats/") {
+			announce()
+			<-claimed
+		}
+		return true
+	})
+	a.program = ""
+	f.launch(a)
+	f.primary(a)
+	f.ready()
+	a.keepsNothing()
 }

@@ -2,6 +2,7 @@
 package application
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,7 @@ const (
 	firstAnswerPoll  = 100 * time.Millisecond
 	answerTimeout    = 5 * time.Second
 	answerPoll       = time.Second
+	brokenLimit      = 3 * time.Second // of errors in place of the first answer
 
 	// briefRun is how soon an exit without an error still counts as a failure under `run`.
 	briefRun = time.Minute
@@ -35,6 +37,7 @@ type Health struct {
 	checked  bool      // it has a health URL
 	answered time.Time // zero until the first answer
 	cause    error     // of the last failed check
+	erring   time.Time // since when it has answered with an error, other than that of a server that is starting
 	paused   bool
 	resumed  time.Time
 
@@ -49,6 +52,7 @@ type State struct {
 	Serving  bool  // it has started, and has answered at least once
 	Starting bool  // it has yet to answer for the first time
 	Silence  error // it has not answered for too long
+	Broken   error // it keeps answering with an error, and has never done otherwise
 }
 
 func (a *Health) update(change func()) {
@@ -68,6 +72,9 @@ func (a *Health) State(now time.Time) State {
 	limit, quiet := silenceLimit, now.Sub(routine.Later(a.resumed, routine.Later(a.started, a.answered)))
 	if s.Starting {
 		limit = firstAnswerLimit
+	}
+	if s.Starting && a.cause != nil && !a.erring.IsZero() && now.Sub(a.erring) >= brokenLimit {
+		s.Broken = fmt.Errorf("--health-url: %w", a.cause)
 	}
 	if a.cause != nil && quiet >= limit {
 		s.Silence = fmt.Errorf("the application has not answered --health-url for %s: %w", quiet.Round(time.Second), a.cause)
@@ -96,7 +103,17 @@ func (a *Health) record(now time.Time, err error) {
 	case a.deficit > 0 && a.deficit+quiet >= silenceLimit:
 		a.flaky = err
 	}
-	a.cause = err
+	a.cause, a.erring = err, cmp.Or(a.erring, now)
+	if status, ok := errors.AsType[statusError](err); !ok || status == http.StatusServiceUnavailable || status == http.StatusBadGateway {
+		a.erring = time.Time{}
+	}
+}
+
+// statusError is an answer of 400 or more.
+type statusError int
+
+func (s statusError) Error() string {
+	return fmt.Sprintf("it returns %d %s", int(s), http.StatusText(int(s)))
 }
 
 // Ended records the end of the run. failure is nil if that was planned.
@@ -136,7 +153,7 @@ func (a *Health) Begin(exits replica.Exits, checked bool) {
 func (a *Health) Launched() {
 	a.update(func() {
 		a.running, a.started = true, time.Now()
-		a.answered, a.cause, a.deficit, a.flaky = time.Time{}, nil, 0, nil
+		a.answered, a.erring, a.cause, a.deficit, a.flaky = time.Time{}, time.Time{}, nil, 0, nil
 	})
 }
 
@@ -185,7 +202,7 @@ func askHealth(ctx context.Context, url string) error {
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode >= http.StatusBadRequest {
-		return fmt.Errorf("it returns %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+		return statusError(resp.StatusCode)
 	}
 	return nil
 }

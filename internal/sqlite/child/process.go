@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,6 +29,7 @@ type Process struct {
 	Err    error // valid once exited is closed
 	end    func(ctx context.Context, grace time.Duration)
 	once   sync.Once
+	asked  atomic.Bool // Stop was called while it ran
 
 	// Only the application has these.
 	guarded  Guarded
@@ -126,8 +128,14 @@ func (p *Process) Stop(ctx context.Context, grace time.Duration) {
 	if p == nil {
 		return
 	}
-	p.once.Do(func() { p.end(ctx, grace) })
+	p.once.Do(func() {
+		p.asked.Store(!p.Exited())
+		p.end(ctx, grace)
+	})
 }
+
+// WasStopped reports whether the process was still running when Stop was called.
+func (p *Process) WasStopped() bool { return p.asked.Load() }
 
 func (p *Process) Kill() { p.Stop(context.Background(), 0) }
 

@@ -2,9 +2,12 @@ package host
 
 import (
 	"context"
+	"fmt"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Commands are what other programs can ask of a running primary.
@@ -27,14 +30,22 @@ func (n *Host) Sync(ctx context.Context) (replica.Position, error) {
 	return replica.Position{}, errkind.Refuse("this host is not the primary of %s: `holdfast sqlite status %s` names the host that is", n.Shown, n.Replica.URL())
 }
 
-// Reload restarts the application. It reports false on a host that runs none at present.
+// Reload restarts the application. It reports false on a standby, and first waits for a host that is starting.
 func (n *Host) Reload(ctx context.Context) (restarted bool, err error) {
 	if n.Exec == "" {
 		return false, errkind.Invalid("holdfast runs without --exec, so it has no application to restart: restart the application's own service")
 	}
-	c := n.commands.Load()
-	if c == nil {
-		return false, nil
+	const patience = 15 * time.Second
+	for began := time.Now(); time.Since(began) < patience; {
+		if c := n.commands.Load(); c != nil {
+			return true, c.Reload(ctx)
+		}
+		if n.CurrentHealth().Role == replica.RoleStandby {
+			return false, nil
+		}
+		if !wait.Sleep(ctx, 20*time.Millisecond) {
+			break
+		}
 	}
-	return true, c.Reload(ctx)
+	return false, fmt.Errorf("this host has no role yet (%s). It starts the installed version when it becomes the primary", n.CurrentHealth().FailoverReason)
 }

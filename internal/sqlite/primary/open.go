@@ -3,6 +3,7 @@ package primary
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
@@ -40,6 +41,7 @@ func RunAdmitted(ctx context.Context, n *host.Host, h replica.History, e plan.Ev
 func RunPromoted(ctx context.Context, n *host.Host, t Tenure) error {
 	p := newPrimary(n)
 	defer p.close()
+	p.hosts.expected = true
 	if err := p.open(ctx, true); err != nil {
 		return err
 	}
@@ -50,11 +52,12 @@ func RunPromoted(ctx context.Context, n *host.Host, t Tenure) error {
 }
 
 // tryResuming opens the file, and reports whether Litestream can continue t's epoch in it.
-// A sealed file stays so until no other host can take over without waiting for this one.
+// A file that a standby may take for complete stays as it is until no other host can take over without waiting for this one.
 func (p *Primary) tryResuming(ctx context.Context, t Tenure, sealed bool) (_ Tenure, resumes bool, err error) {
 	p.Replica.ContinueAfter(t.Epoch.Number, t.previous)
-	if sealed {
+	if sealed || t.previous.Complete && !t.previous.LeftWritable { // an earlier release stops so without a seal
 		if err := p.announce(ctx, t); err != nil {
+			_, p.yielding = errors.AsType[*FencedError](err)
 			return t, false, err
 		}
 		t.announced, t.previous.Sealed = true, false

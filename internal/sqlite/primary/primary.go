@@ -62,9 +62,10 @@ type Primary struct {
 	change          epochChange  // that is under way
 	renewed         time.Time    // when renewEpoch last tried one
 
-	current   atomic.Pointer[Monitor] // monitor, for other goroutines
-	reloads   chan chan<- restart
-	reloading bool // the application was stopped for a reload, and has not started again
+	current  atomic.Pointer[Monitor] // monitor, for other goroutines
+	reloads  chan chan<- restart
+	reloaded bool             // the application was restarted in this run
+	respawn  <-chan time.Time // for starting it after it has failed
 
 	litestream    *child.Process
 	litestreamPID atomic.Int64
@@ -158,7 +159,14 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 			p.fitLease(hasStandby)
 		case <-p.monitor.Aged:
 			p.renewEpoch(epochChange{}, "the bucket keeps the versions of deleted files, which slow down Litestream's listings")
+		case <-p.respawn:
+			if err := p.restartApplication(ctx); err != nil {
+				p.Log.Warn("cannot start the application", "error", err)
+			}
 		case <-p.app.Done():
+			if p.keepsRoleAfterExit(ctx) {
+				continue
+			}
 			return p.applicationEnded(ctx, t)
 		case next := <-p.monitor.successor:
 			return p.fence(next)
@@ -315,7 +323,7 @@ func (p *Primary) applicationEnded(ctx context.Context, t Tenure) error {
 	if p.Lease.Err() != nil {
 		return p.leaseEnded()
 	}
-	if len(p.monitor.successor) > 0 && p.reloading {
+	if len(p.monitor.successor) > 0 && p.app.WasStopped() { // for a reload
 		return p.fence(<-p.monitor.successor)
 	}
 	p.Dir.MarkStopping()

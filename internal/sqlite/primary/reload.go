@@ -11,8 +11,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 )
 
-// reloadProof is how long an application without a health URL must run for its restart to count.
-const reloadProof = time.Second
+const (
+	// reloadProof is how long an application without a health URL must run for its restart to count.
+	reloadProof = time.Second
+	// respawnDelay is the pause before an application that has failed after a reload starts again.
+	respawnDelay = 2 * time.Second
+)
+
+var errOvertaken = errors.New("another reload, a stop or a handover has ended the application meanwhile: see holdfast's log")
 
 // restart is the main loop's answer to a reload.
 type restart struct {
@@ -26,7 +32,7 @@ func (p *Primary) reload(ctx, run context.Context) error {
 	select {
 	case p.reloads <- answer:
 	case <-run.Done():
-		return errors.New("holdfast has stopped the application meanwhile: see its log")
+		return errOvertaken
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -39,12 +45,15 @@ func (p *Primary) reload(ctx, run context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-r.app.Done():
+			if r.app.WasStopped() {
+				return errOvertaken
+			}
 			return fmt.Errorf("%w after its restart (%w): read its log", ErrApplication, cmp.Or(r.app.Err, errors.New("exit status 0")))
 		case <-poll:
 		}
 		s := p.service.State(time.Now())
-		if s.Silence != nil {
-			return fmt.Errorf("%w after its restart: %w", ErrApplication, s.Silence)
+		if failure := cmp.Or(s.Broken, s.Silence); failure != nil {
+			return fmt.Errorf("%w after its restart: %w", ErrApplication, failure)
 		}
 		if s.Serving && (p.HealthURL != "" || time.Since(began) > reloadProof) {
 			return nil
@@ -55,22 +64,49 @@ func (p *Primary) reload(ctx, run context.Context) error {
 // restartApplication sends no request to the bucket. After an error, the main loop finds the reason to end.
 func (p *Primary) restartApplication(ctx context.Context) error {
 	if p.Lease.LastPause().Lasts() {
+		p.retryLater()
 		return errkind.Refuse("the application is paused until the bucket renews its lease: try again then")
 	}
 	p.Log.Info("restarting the application")
 	p.service.Ended(nil)
 	p.app.Stop(p.Lease, p.StopTimeout)
-	p.reloading = true
-	if p.app.Survived || ctx.Err() != nil || len(p.monitor.successor) > 0 {
+	p.reloaded, p.respawn = true, nil
+	if p.app != nil && p.app.Survived || ctx.Err() != nil || len(p.monitor.successor) > 0 {
 		return errors.New("the application was stopped, and cannot start again on this host now: see holdfast's log")
 	}
 	if p.Lease.LastPause().Lasts() {
 		p.Lease.End()
 	}
 	if err := p.startApplication(); err != nil {
+		p.retryLater()
 		return err
 	}
-	p.reloading = false
 	p.service.Launched()
 	return nil
+}
+
+// retryLater schedules a start if there is no application.
+func (p *Primary) retryLater() {
+	if p.app == nil {
+		p.respawn = time.After(respawnDelay)
+	}
+}
+
+// keepsRoleAfterExit reports whether an application that has failed soon after a reload starts again in place.
+// Without a ready standby, a stop would only make the next version wait for the bucket.
+func (p *Primary) keepsRoleAfterExit(ctx context.Context) bool {
+	failed := p.app.Err != nil && !p.app.WasStopped()
+	if !p.reloaded || !failed || !p.service.RanBriefly() || ctx.Err() != nil || p.Lease.Err() != nil || p.monitor.readiness().Ready {
+		return false
+	}
+	p.app.Kill() // what it has left behind
+	if p.app.Survived {
+		return false
+	}
+	p.Log.Error("the application failed after a reload, starting it again", "error", p.app.Err)
+	p.service.Ended(p.app.Err)
+	p.monitor.beatNow.Send()
+	p.app = nil
+	p.retryLater()
+	return true
 }

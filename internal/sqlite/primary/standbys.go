@@ -24,6 +24,7 @@ type hostWatch struct {
 	lastGood time.Time
 	known    bool      // the reports have been listed and read
 	read     time.Time // when they last were
+	expected bool      // the primary that this one has replaced may return, and has written no report yet
 	company  time.Time // when a standby last ran, or may have
 }
 
@@ -54,8 +55,8 @@ func (w *hostWatch) judgeCompany(hosts int, period time.Duration, now time.Time)
 	if standby || now.Sub(w.read) > 5*period { // the standbys were cut off from the bucket too
 		w.company = now
 	}
-	w.read = now
-	return standby, hosts == 0 || now.Sub(w.company) > aloneAfter
+	w.read, w.expected = now, w.expected && hosts == 0
+	return standby, hosts == 0 && !w.expected || now.Sub(w.company) > aloneAfter
 }
 
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {

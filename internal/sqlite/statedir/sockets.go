@@ -196,11 +196,17 @@ func askSocket[Reply any](ctx context.Context, socket, method, route string, bod
 		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode == http.StatusNotFound && resp.Header.Get("Content-Type") != "application/json" {
+		return ErrUnknownRoute
+	}
 	return json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(reply)
 }
 
 // HasDoorbell reports whether commands can still reach this process.
 func (d *Dir) HasDoorbell() bool { return layout.Exists(d.Path(doorbellFile)) }
+
+// ErrUnknownRoute means that the process does not know a command.
+var ErrUnknownRoute = errors.New("unknown command")
 
 // ErrNotRunning means that no process is following into the file.
 var ErrNotRunning = errors.New("no standby process is running")
