@@ -48,6 +48,9 @@ func (n *node) runAutomatic(ctx context.Context) error {
 		} else if time.Since(began) > time.Minute {
 			lapses = 1
 		}
+		if ctx.Err() != nil && errors.Is(err, context.Canceled) { // a stop that has met a start is a stop like any other
+			return nil
+		}
 		if err == nil || ctx.Err() != nil || errors.Is(err, primary.ErrApplication) || n.Dir.Stopping {
 			return err
 		}

@@ -166,7 +166,7 @@ func TestChangeOfModeAfterACrashLosesNothing(t *testing.T) {
 		a.signalLitestream(syscall.SIGSTOP)
 		a.insert("c").kill()
 		a.check(os.Chmod(a.db, 0o600))
-		a.start("run", a.path, a.url, "--exec", "sleep 100").healthy().has("a b c ")
+		a.start("run", a.path, a.url, "--exec", "sleep 100", "--fence-after", "5s").healthy().has("a b c ") // a longer lease would need a new epoch
 		a.stop()
 		a.resumed()
 		a.restore().has("a b c ")

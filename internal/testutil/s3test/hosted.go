@@ -94,6 +94,7 @@ func (s *Server) Hosted(t testing.TB, b Behaviour) *Hosted {
 	h.proxy = &httputil.ReverseProxy{
 		Rewrite:        func(r *httputil.ProxyRequest) { r.Out.URL.Scheme, r.Out.URL.Host = backend.Scheme, backend.Host },
 		ModifyResponse: h.answer,
+		ErrorHandler:   func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }, // as if the server were gone
 		ErrorLog:       log.New(io.Discard, "", 0),
 	}
 	front := httptest.NewServer(h)
