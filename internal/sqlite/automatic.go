@@ -109,6 +109,12 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 	} else {
 		n.Stretched = 0
 	}
+	if lapses > 0 {
+		n.Stretched = max(n.Stretched, n.Fitted)
+	}
+	if n.Stretched > n.FenceAfter {
+		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer; consider --peer-address", "fence_after", n.Stretched)
+	}
 	return n.replicateAfter(ctx, h)
 }
 
@@ -126,9 +132,7 @@ func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
 		}
 		lease = min(lease, failover.Stretch(time.Since(began)))
 	}
-	if n.Stretched = lease; lease > n.FenceAfter {
-		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer; consider --peer-address", "fence_after", lease)
-	}
+	n.Stretched = lease
 }
 
 // makeWay makes a host whose file cannot be the primary's a standby, and returns any other error unchanged.

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -27,6 +28,9 @@ const (
 	DefaultSyncTimeout = 30 * time.Second
 	// MaxSyncTimeout is the longest that a caller may ask for.
 	MaxSyncTimeout = time.Hour
+
+	// restartPatience lets the rollback of a version that keeps crashing wait for the service manager to restart holdfast.
+	restartPatience = 8 * time.Second
 )
 
 // Synced is the position in the bucket that has every commit before a sync.
@@ -150,7 +154,7 @@ func Sync(ctx context.Context, path string, timeout time.Duration) (Synced, erro
 	defer cancel()
 	var reply syncReply
 	call := func() error { return statedir.CallControl(ctx, managed, syncRoute, syncRequest{timeout}, &reply) }
-	if err = call(); errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, io.EOF) { // the socket was just being closed
+	if err = call(); isDisconnect(err) { // the socket was just being closed
 		err = call()
 	}
 	if err != nil {
@@ -170,8 +174,15 @@ func Reload(ctx context.Context, path string) (Reloaded, error) {
 		return Reloaded{}, err
 	}
 	var reply reloadReply
-	if err := statedir.CallControl(ctx, managed, reloadRoute, struct{}{}, &reply); err != nil {
-		return Reloaded{}, explainControl(path, err)
+	for began := time.Now(); ; {
+		err := statedir.CallControl(ctx, managed, reloadRoute, struct{}{}, &reply)
+		if err == nil {
+			break
+		}
+		restarting := isDisconnect(err) || errors.Is(err, statedir.ErrNotRunning) && layout.Exists(managed+layout.StateSuffix)
+		if !restarting || time.Since(began) > restartPatience || !wait.Sleep(ctx, replica.ClaimPoll) {
+			return Reloaded{}, explainControl(path, err)
+		}
 	}
 	return reply.Reloaded, reply.err()
 }
@@ -192,6 +203,10 @@ func findManaged(path string) (managed, file string, err error) {
 		}
 	}
 	return resolved, "", nil
+}
+
+func isDisconnect(err error) bool {
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, io.EOF)
 }
 
 func explainControl(path string, err error) error {

@@ -299,7 +299,11 @@ func TestReload(t *testing.T) {
 	a.run(2, "exit status 7", "reload", f.path(a))
 	f.holds(f.primary(a), f.commits())
 	a.exits(2, "exit status 7")
-	a.run(4, "no `holdfast sqlite` process", "reload", f.path(a))
+	a.run(4, "no `holdfast sqlite` process", "reload", f.host().db)
+	restarted := make(chan struct{})
+	time.AfterFunc(500*time.Millisecond, func() { f.launch(a); close(restarted) }) // as a service manager does
+	f.host().run(0, "is a standby", "reload", f.path(a))
+	<-restarted
 	a.run(1, "name the database", "reload")
 }
 
@@ -378,4 +382,18 @@ func TestUpgradeOfThePrimaryLeavesItsFileUnchanged(t *testing.T) {
 	f.primary(a)
 	f.ready()
 	a.keepsNothing()
+}
+
+func TestDirectoryOnAFarBucketRaisesNoAlarm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := aloneOnS3(t, s3test.Start).fleet(fourFiles[:3]...)
+	f.setLatency(300 * time.Millisecond)
+	hosts := f.start(2)
+	since := []int{len(hosts[0].output()), len(hosts[1].output())}
+	time.Sleep(30 * time.Second)
+	for i, h := range hosts {
+		if strings.Contains(h.output()[since[i]:], "alarm raised") {
+			t.Error("an alarm was raised")
+		}
+	}
 }

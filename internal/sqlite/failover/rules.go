@@ -36,7 +36,7 @@ const slowestRequest = maxStretched / 4
 // Speed tells a slow bucket from a stall, which delays only the renewals that overlap.
 type Speed struct {
 	last  time.Duration    // of the latest renewal
-	took  [3]time.Duration // of the latest ones that did not overlap
+	took  [8]time.Duration // of the latest ones that did not overlap
 	ended Instant
 }
 
@@ -44,7 +44,8 @@ type Speed struct {
 func (s *Speed) Note(began, ended Instant) {
 	s.last = ended - began
 	if began >= s.ended {
-		s.took, s.ended = [...]time.Duration{s.took[1], s.took[2], s.last}, ended
+		copy(s.took[1:], s.took[:])
+		s.took[0], s.ended = s.last, ended
 	}
 }
 

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -9,6 +10,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
+
+// ErrRoleEnded means that the primary stopped before it took a command.
+var ErrRoleEnded = errors.New("the primary has stopped")
 
 // Commands are what other programs can ask of a running primary.
 type Commands struct {
@@ -38,7 +42,9 @@ func (n *Host) Reload(ctx context.Context) (restarted bool, err error) {
 	const patience = 15 * time.Second
 	for began := time.Now(); time.Since(began) < patience; {
 		if c := n.commands.Load(); c != nil {
-			return true, c.Reload(ctx)
+			if err := c.Reload(ctx); !errors.Is(err, ErrRoleEnded) {
+				return true, err
+			}
 		}
 		if n.CurrentHealth().Role == replica.RoleStandby {
 			return false, nil

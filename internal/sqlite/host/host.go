@@ -38,6 +38,7 @@ type Host struct {
 	// Only the goroutine of the role uses these.
 	Claims         int           // made by this process
 	Stretched      time.Duration // the lease for a slow bucket; 0 otherwise
+	Fitted         time.Duration // the lease that the renewals of its last run would have needed
 	StoppedCleanly bool          // its last run as the primary ended with every commit in the bucket
 
 	health   atomic.Pointer[func() health.Health] // of the current role

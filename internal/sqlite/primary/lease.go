@@ -52,6 +52,9 @@ func (p *Primary) leaseEnded() error {
 	if m := p.monitor; m != nil {
 		m.update(func() { cause = cmp.Or(m.claimErr, m.beatErr, cause) })
 	}
+	if p.Stretch {
+		p.Fitted = p.keeper.Fitting()
+	}
 	if p.app != nil && !p.Lease.LastPause().Lasts() { // otherwise watchPauses tells
 		p.Notices.Interrupted(alerts.Interruption{Began: time.Now(), Killed: true})
 	}
@@ -103,7 +106,8 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 		p.Log.Info("resumed the application", "paused_for", i.Length.Round(time.Millisecond))
 		p.current.Load().beatNow.Send()
 	}
-	if !told && !p.Notices.HasTold(replica.AlarmBucket) { // whose message names the pause
+	toldOtherwise := p.Notices.HasTold(replica.AlarmBucket) || p.replaced.Load() // by that alarm's message, or as a failover
+	if !told && !toldOtherwise {
 		p.Notices.Interrupted(i)
 	}
 }

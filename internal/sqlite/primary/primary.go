@@ -63,6 +63,7 @@ type Primary struct {
 	renewed         time.Time    // when renewEpoch last tried one
 
 	current  atomic.Pointer[Monitor] // monitor, for other goroutines
+	replaced atomic.Bool             // a standby has said that it takes over
 	reloads  chan chan<- restart
 	reloaded bool             // the application was restarted in this run
 	respawn  <-chan time.Time // for starting it after it has failed

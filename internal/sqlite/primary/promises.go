@@ -22,6 +22,7 @@ func (m *Monitor) askPromise(ctx context.Context, to replica.Report, asked failo
 	if answer == failover.TakingOver {
 		m.p.keeper.Declined(to.Member(), asked)
 		if m.p.Lease.LastPause().Lasts() { // other programs' commits would be lost until the file is sealed
+			m.p.replaced.Store(true)
 			m.p.Lease.End()
 		}
 		return errors.New("it reaches the bucket while this host does not, and is about to take over")

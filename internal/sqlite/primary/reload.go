@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 )
 
 const (
@@ -32,7 +33,7 @@ func (p *Primary) reload(ctx, run context.Context) error {
 	select {
 	case p.reloads <- answer:
 	case <-run.Done():
-		return errOvertaken
+		return host.ErrRoleEnded
 	case <-ctx.Done():
 		return ctx.Err()
 	}
