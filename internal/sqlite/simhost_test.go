@@ -591,7 +591,13 @@ func (w simWriter) Spawn() (*child.Process, error) {
 
 // startApplication checks that no other application runs, and then calls transact at its pace.
 func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Process, error) {
+	var killed time.Time
+	b.do(func() { killed = b.killed })
+	wait.Sleep(b.powered, time.Until(killed)) // a frozen holdfast gets no further with a reload than its kill
 	g, terms := simGuard{boot: b, lease: p.Lease}, p.Lease.Terms()
+	if terms.Until > 0 && b.clock() >= terms.Until {
+		return nil, errors.New("the lease has ended")
+	}
 	b.change(func() {
 		for _, other := range b.hosts {
 			if other.boot.writing() {
