@@ -173,6 +173,7 @@ func TestPruneBoundsTheHoldOfTheVerifiedBackup(t *testing.T) {
 	check(t, s.store.PutVerification(t.Context(), archive.Verification{Backup: verified.ID, Time: time.Now(), OK: true}))
 	p.fill(3000)
 	newest := p.backup(p)
+	p.shipped() // or the stop may interrupt the upload of its last segment
 	p.stopShipping()
 	s.holdfast(0, verified.ID+": it is the last verified backup", "backup", "prune", "--keep", "1")
 	equal(t, "gaps within the hold", len(s.catalog().WAL.Gaps(verified.BeginLSN)), 0)

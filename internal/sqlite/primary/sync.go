@@ -138,8 +138,10 @@ func (m *Monitor) recheckFiles() error {
 func (m *Monitor) auditAll(ctx context.Context) error {
 	streams := routine.Start(func() error { return m.files.audit(ctx) })
 	result, err := m.auditor.Audit(ctx, m.Position(), replica.Minimal, 64<<20)
-	if err == nil {
-		m.update(func() { m.fileCount = len(result.Files) })
+	streamErr := streams()
+	if err != nil {
+		return err
 	}
-	return cmp.Or(err, streams())
+	m.update(func() { m.fileCount = len(result.Files) })
+	return streamErr
 }
