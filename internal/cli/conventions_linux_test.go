@@ -95,7 +95,7 @@ func TestGuesses(t *testing.T) {
 		"inti":                          "mean `holdfast cluster init`?",
 		"stop":                          "mean `holdfast cluster stop`?",
 		"list":                          "mean `holdfast status`?",
-		"reload":                        "mean `holdfast config reload`?",
+		"reload":                        "mean `holdfast config reload` or `holdfast sqlite reload`?",
 		"stauts":                        "mean `holdfast status`?",
 		"node status":                   "mean `holdfast status`?",
 		"cluster create":                "mean `holdfast cluster init`?",
