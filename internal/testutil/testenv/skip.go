@@ -21,18 +21,40 @@ type Suite string
 
 const (
 	LongSuite       Suite = "long"
+	BenchSuite      Suite = "bench"
 	VMSuite         Suite = "vm"
 	KubernetesSuite Suite = "kubernetes"
 )
 
-// Long reports whether the long suite runs (`make test-all`).
+// Long reports whether the scenarios run that `make test` leaves out. It decides only which tests
+// and cases run, never for how long.
 func Long() bool { return os.Getenv("HOLDFAST_LONG") != "" }
 
-// SkipUnlessLong skips a test that belongs to the long suite.
+// Soak reports whether tests run many rounds and draw new seeds (`make soak`).
+func Soak() bool { return os.Getenv("HOLDFAST_SOAK") != "" }
+
+// Rounds returns usual, or soak during `make soak`.
+func Rounds[T ~int | ~int64 | ~uint64](usual, soak T) T {
+	if Soak() {
+		return soak
+	}
+	return usual
+}
+
+// SkipUnlessLong skips a test that `make test` leaves out. `make soak` runs it in its turn, and
+// `make test-all` does if testutil/summary/gate.txt names it.
 func SkipUnlessLong(t testing.TB) {
 	t.Helper()
 	if !Long() {
-		SkipFor(t, LongSuite, "part of make test-all: set HOLDFAST_LONG=1")
+		SkipFor(t, LongSuite, "a long test: set HOLDFAST_LONG=1")
+	}
+}
+
+// SkipUnlessBench skips a test that measures, or that passes only statistically.
+func SkipUnlessBench(t testing.TB) {
+	t.Helper()
+	if os.Getenv("HOLDFAST_BENCH") == "" {
+		SkipFor(t, BenchSuite, "part of make bench: set HOLDFAST_BENCH=1")
 	}
 }
 

@@ -75,9 +75,9 @@ const serverMemory = 4 << 30
 const noExec = 8
 
 // ServerRoot returns the parent for the directories of test servers: /dev/shm if it is large enough,
-// or "" for the default. Benchmarks and the long suite use the disk.
+// or "" for the default. Benchmarks use the disk, and so does every test if HOLDFAST_DISK is set.
 func ServerRoot(t testing.TB) string {
-	if _, benchmark := t.(*testing.B); benchmark || Long() {
+	if _, benchmark := t.(*testing.B); benchmark || os.Getenv("HOLDFAST_DISK") != "" {
 		return ""
 	}
 	var st unix.Statfs_t
