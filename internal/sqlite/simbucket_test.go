@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // This file has the scenarios of a bucket that stalls, is far away or has aged, and those of sync.
@@ -78,7 +79,8 @@ func (h *simHost) heartbeat(t *testing.T) (*replica.Epoch, replica.Heartbeat) {
 
 // alone runs a scenario in a world whose only host has been running for a while.
 func alone(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, h *simHost)) {
-	for seed := range seeds {
+	first := testenv.FirstSeed(t, 0)
+	for seed := first; seed < first+seeds; seed++ {
 		bubble(t, seed, func(t *testing.T) {
 			w := simulate(t, seed, 1, setup{promises: seed%2 == 1})
 			time.Sleep(10*time.Second + w.upTo(2*time.Second))

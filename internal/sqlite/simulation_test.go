@@ -31,12 +31,7 @@ var faults = []network{
 	{latency: 4 * time.Second},
 }
 
-func seeds(quick, long uint64) uint64 {
-	if testenv.Long() {
-		return long
-	}
-	return quick
-}
+func seeds(usual, soak uint64) uint64 { return testenv.Rounds(usual, soak) }
 
 func bubble(t *testing.T, seed uint64, f func(*testing.T)) {
 	t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { synctest.Test(t, f) })
@@ -48,7 +43,8 @@ func each(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w
 }
 
 func eachWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, primary *simHost)) {
-	for seed := range seeds {
+	first := testenv.FirstSeed(t, 0)
+	for seed := first; seed < first+seeds; seed++ {
 		bubble(t, seed, func(t *testing.T) {
 			w := simulate(t, seed, 2+int(seed%2), s)
 			time.Sleep(15*time.Second + w.upTo(2*time.Second))
@@ -172,11 +168,17 @@ func (w *world) heal() {
 	})
 }
 
+// randomFaults goes on until the primary has started three more times. A seed does not decide the
+// order of goroutines, so a fixed number of faults may cause no failover at all.
 func randomFaults(t *testing.T, seeds uint64, s setup) {
-	failovers, promises := 0, s.promises
+	const leastFaults, mostFaults, leastStarts = 20, 200, 4
+	promises := s.promises
 	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
-		for range 20 {
+		for n := 0; n < leastFaults || len(w.history()) < leastStarts; n++ {
+			if n == mostFaults {
+				t.Fatalf("%d faults are too mild to test anything: %d starts", n, len(w.history()))
+			}
 			victim := w.hosts[pick(len(w.hosts))]
 			if writers := w.writers(); len(writers) > 0 && pick(2) == 0 {
 				victim = writers[0]
@@ -224,11 +226,7 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 		w.heal()
 		time.Sleep(70 * time.Second) // late writes arrive for 30 s
 		w.only(t, seed)
-		failovers += len(w.history()) - 1
 	})
-	if t.Log(failovers, "starts after the first"); 2*failovers < 5*int(seeds) {
-		t.Error("the faults are too mild to test anything")
-	}
 }
 
 func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {

@@ -24,10 +24,10 @@ func Burn(t testing.TB, n int) (pids []int) {
 	return pids
 }
 
-// StormLength is how long a test keeps a host overloaded: two minutes, or HOLDFAST_STORM.
+// StormLength is how long a test keeps a host overloaded: 20 s, two minutes in a soak, or HOLDFAST_STORM.
 func StormLength() time.Duration {
 	if d, err := time.ParseDuration(os.Getenv("HOLDFAST_STORM")); err == nil {
 		return d
 	}
-	return 2 * time.Minute
+	return Rounds(20*time.Second, 2*time.Minute)
 }

@@ -1,8 +1,10 @@
 package testenv
 
 import (
+	"math/rand/v2"
 	"os"
 	"os/exec"
+	"strconv"
 	"testing"
 )
 
@@ -42,7 +44,7 @@ func Rounds[T ~int | ~int64 | ~uint64](usual, soak T) T {
 }
 
 // SkipUnlessLong skips a test that `make test` leaves out. `make soak` runs it in its turn, and
-// `make test-all` does if testutil/summary/gate.txt names it.
+// `make test-all` does if testutil/summary/parts.go names it.
 func SkipUnlessLong(t testing.TB) {
 	t.Helper()
 	if !Long() {
@@ -50,10 +52,32 @@ func SkipUnlessLong(t testing.TB) {
 	}
 }
 
+// FirstSeed returns the first seed of a randomized test: fixed, or a new one during `make soak`.
+// HOLDFAST_SEED replays it.
+func FirstSeed(t testing.TB, fixed uint64) uint64 {
+	t.Helper()
+	if text := os.Getenv("HOLDFAST_SEED"); text != "" {
+		seed, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			t.Fatal("HOLDFAST_SEED:", err)
+		}
+		return seed
+	}
+	if !Soak() {
+		return fixed
+	}
+	seed := rand.Uint64N(1e9)
+	t.Logf("replay with HOLDFAST_SEED=%d", seed)
+	return seed
+}
+
+// Bench reports whether the machine is left to measurements (`make bench`).
+func Bench() bool { return os.Getenv("HOLDFAST_BENCH") != "" }
+
 // SkipUnlessBench skips a test that measures, or that passes only statistically.
 func SkipUnlessBench(t testing.TB) {
 	t.Helper()
-	if os.Getenv("HOLDFAST_BENCH") == "" {
+	if !Bench() {
 		SkipFor(t, BenchSuite, "part of make bench: set HOLDFAST_BENCH=1")
 	}
 }
@@ -77,7 +101,7 @@ func Program(t testing.TB, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
-		SkipMissing(t, name, "it is not on the PATH; `make deps-test` installs what Debian has")
+		SkipMissing(t, name, "it is not on the PATH; `make deps-long` installs what Debian has")
 	}
 	return path
 }
