@@ -104,10 +104,7 @@ func routineCosts(t *testing.T, days, perDay int) map[string]cost {
 
 func TestRoutineCostsDoNotGrowWithAge(t *testing.T) {
 	t.Parallel()
-	days := 30
-	if testenv.Long() {
-		days = 2000
-	}
+	days := testenv.Rounds(30, 2000)
 	young, old := routineCosts(t, 10, 500), routineCosts(t, days, 500)
 	for name, c := range old {
 		t.Logf("%s: %+v after 10 days, %+v after %d", name, young[name], c, days)
@@ -153,10 +150,7 @@ func TestAuditSweepsOlderWAL(t *testing.T) {
 }
 
 func TestMemoryStaysFlat(t *testing.T) {
-	days := 3
-	if testenv.Long() {
-		days = 100
-	}
+	days := testenv.Rounds(3, 100)
 	a, store := agedArchive(t, time.Now(), days, 10_000)
 	heap := func() int64 {
 		var m runtime.MemStats

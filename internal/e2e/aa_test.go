@@ -42,7 +42,7 @@ func keepCPUsAwake(t *testing.T) {
 // that make a commit 15 % slower are found, and 1 % is not claimed.
 func TestAA(t *testing.T) {
 	needLab(t)
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	keepCPUsAwake(t)
 	b := newBench(t)
 	b.deadline = longDeadline

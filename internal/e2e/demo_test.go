@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // needPostgres skips where there is none.
@@ -71,6 +72,7 @@ type clusterStatus struct {
 // TestDemo runs the demo as its reader would: it comes up, a client finds the
 // primary, the primary's Postgres is killed, writes go on, Ctrl-C removes it all.
 func TestDemo(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needPostgres(t)
 	b := newBench(t)
 	dir := filepath.Join(shortDir(t), "demo")

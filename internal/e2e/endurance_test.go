@@ -37,7 +37,7 @@ experiments:
 // its first ones.
 func TestEndurance(t *testing.T) {
 	needLab(t)
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	b := newBench(t)
 	b.deadline = 2 * time.Hour
 	tmp := filepath.Join(b.dir, "tmp")

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestWrongInput: one clear message and the right exit code each.
@@ -78,6 +79,7 @@ func (b *bench) keep(name string, run any) string {
 
 // TestRunFolders: newer, truncated and occupied ones.
 func TestRunFolders(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	b := newBench(t)
 	b.keep("newer", map[string]any{"schema": 2, "study": "x", "cells": []any{}})
 	for _, verb := range []string{"report", "recheck"} {
@@ -102,6 +104,7 @@ func TestRunFolders(t *testing.T) {
 
 // TestTruncatedHistory: evidence that is not whole leaves no verdict.
 func TestTruncatedHistory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)

@@ -69,6 +69,7 @@ func TestLiarsAreCaught(t *testing.T) {
 // TestPowerOff: an honest setup loses nothing, and lagging standbys are what
 // asynchronous replication loses by.
 func TestPowerOff(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)
@@ -132,6 +133,7 @@ func (b *bench) noSecrets() {
 
 // TestShortCommit checks the figures of a commit that a busy machine yields too.
 func TestShortCommit(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)
@@ -155,7 +157,7 @@ experiments: [{experiment: commit, clients: [2], seconds: 2, scale: 1}]
 // TestCommit: the four figures of a commit come from the real pgbench. The lab takes enough
 // samples of the sessions only on an idle machine.
 func TestCommit(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	needLab(t)
 	standstill.Excused(t, 3, time.Second/2, func() string {
 		b := newBench(t)
@@ -225,6 +227,7 @@ func wrongCommits(run *result.Run) (wrong []string) {
 
 // TestInterrupt: Ctrl-C ends a run at once, cleans up, and keeps what it had.
 func TestInterrupt(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)
@@ -243,6 +246,7 @@ func TestInterrupt(t *testing.T) {
 
 // TestKilled: what a killed lab leaves is little, and `lab clean` removes it.
 func TestKilled(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	b := newBench(t)
 	s := b.start(b.study(longStudy))
@@ -257,6 +261,7 @@ func TestKilled(t *testing.T) {
 
 // TestKilledDriver: without its driver a cell has no verdict.
 func TestKilledDriver(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)
@@ -274,6 +279,7 @@ func TestKilledDriver(t *testing.T) {
 
 // TestTwoAtOnce: two labs on one machine do not meet.
 func TestTwoAtOnce(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	needLab(t)
 	study := `
 study: both
@@ -357,6 +363,7 @@ func TestNoRoot(t *testing.T) {
 
 // TestResume: an interrupted run goes on where it was, and ends as one run.
 func TestResume(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)
@@ -412,13 +419,11 @@ experiments: [{experiment: power-off, seconds: 1, after: 1, rate: 200, repeat: 3
 }
 
 // TestInterruptAnywhere: a run that is interrupted at any moment, while it is
-// being deployed, loaded, cut or recovered, leaves nothing behind. Three times
-// here, twenty with HOLDFAST_LONG=1.
+// being deployed, loaded, cut or recovered, leaves nothing behind.
 func TestInterruptAnywhere(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	needLab(t)
-	const times = 20
-	rnd := rand.New(rand.NewPCG(uint64(times), 1))
+	times, rnd := testenv.Rounds(3, 20), rand.New(rand.NewPCG(testenv.FirstSeed(t, 20), 1))
 	for i := range times {
 		b := newBench(t)
 		study := b.study(strings.Replace(shortStudy, "study: short", "study: anywhere", 1))
@@ -445,6 +450,7 @@ func TestInterruptAnywhere(t *testing.T) {
 
 // TestReaderGone: a reader of the output that goes away does not end the run.
 func TestReaderGone(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	needLab(t)
 	b := newBench(t)

@@ -51,11 +51,13 @@ func checkDemo(b *bench, o outcome, evidence string, says ...string) {
 }
 
 func TestDemoCutsPower(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	b := newDemoBench(t)
 	checkDemo(b, b.run("demo", "--out", "out"), result.EvidenceSimulatedDisk, "simulated", "until operator acts")
 }
 
 func TestDemoKillsProcessesWithoutRoot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	b := newDemoBench(t)
 	for _, d := range []string{b.dir, filepath.Dir(b.dir)} {
 		if err := os.Chmod(d, 0o777); err != nil {

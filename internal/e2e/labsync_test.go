@@ -55,6 +55,7 @@ func (b *bench) wantSyncHeld(study string, cells int) {
 }
 
 func TestSQLiteSyncSurvivesAPartition(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	newSQLiteBench(t).wantSyncHeld(`
 study: sync
 setups: [{setup: holdfast-sqlite-sync}]

@@ -27,7 +27,7 @@ experiments:
 // any other.
 func TestRivals(t *testing.T) {
 	needLab(t)
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	k, err := catalog.Setup("patroni-fast")
 	if err == nil {
 		err = k.Missing()
@@ -120,6 +120,7 @@ func longOnly(t *testing.T) {
 // TestCaseCNPGIssue1688: after the loss of all, the stalest comes back first and
 // is not promoted.
 func TestCaseCNPGIssue1688(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	longOnly(t)
 	holds(t, drilled(t, "holdfast", "experiment: all-off, order: [stalest-first], rate: 300"))
 }
@@ -127,6 +128,7 @@ func TestCaseCNPGIssue1688(t *testing.T) {
 // TestCaseCNPGIssue7407: a primary that is cut off together with a client
 // acknowledges nothing, and another one takes over.
 func TestCaseCNPGIssue7407(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	longOnly(t)
 	c := drilled(t, "holdfast", "experiment: partition, ways: [both], promote: [true], rate: 300")
 	holds(t, c)
@@ -138,6 +140,7 @@ func TestCaseCNPGIssue7407(t *testing.T) {
 // TestCasePatroniIssue2388: the primary's disk answers nothing, and another one
 // takes over although the agent's own files are on that disk.
 func TestCasePatroniIssue2388(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	longOnly(t)
 	c := drilled(t, "holdfast", "experiment: disk-hang, hold: 15, rate: 300")
 	holds(t, c)
@@ -149,6 +152,7 @@ func TestCasePatroniIssue2388(t *testing.T) {
 // TestCaseStolonIssue783: the primary is gone for good, an empty host comes back
 // in its place, and is copied before it counts.
 func TestCaseStolonIssue783(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	longOnly(t)
 	holds(t, drilled(t, "holdfast", "experiment: host-lost, rate: 300"))
 }
@@ -156,6 +160,7 @@ func TestCaseStolonIssue783(t *testing.T) {
 // TestCaseUbicloudIssue5526: the new primary dies as soon as it has taken over, and
 // the stale one is back first: it is not promoted, whatever it could do.
 func TestCaseUbicloudIssue5526(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	longOnly(t)
 	holds(t, drilled(t, "holdfast", "experiment: double-failure, targets: [successor], rate: 300"))
 }

@@ -84,7 +84,7 @@ const widestRange = 2.5
 // diagnose and the lab's report print for a local disk must hold the latency measured there.
 func TestWhatIf(t *testing.T) {
 	needLab(t)
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	b := newBench(t)
 	b.deadline = longDeadline
 	b.labRun("what-if").want(t, 0)

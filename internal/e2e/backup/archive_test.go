@@ -26,6 +26,7 @@ func s3Flags(s3 *s3test.Server, endpoint string) []string {
 }
 
 func TestArchiveAddedToRunningCluster(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newCluster(t, clustertest.Options{})
 	c.Bootstrap()
 	a := c.Nodes[0]

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 )
 
 // fixture is a test cluster with helpers for its archive.
@@ -122,7 +123,7 @@ func (c fixture) failOver() (old *clustertest.Node) {
 }
 
 // checkRestore checks that a branch has the acknowledged writes.
-func (c fixture) checkRestore(acks []clustertest.Ack, flags ...string) {
+func (c fixture) checkRestore(acks ledger.Acks, flags ...string) {
 	c.t.Helper()
 	n := c.Primary()
 	dir := "--dir=" + filepath.Join(n.Dir(), "branches")
@@ -132,7 +133,7 @@ func (c fixture) checkRestore(acks []clustertest.Ack, flags ...string) {
 	c.checkLedger(b.DSN, acks)
 }
 
-func (c fixture) checkLedger(dsn string, acks []clustertest.Ack) {
+func (c fixture) checkLedger(dsn string, acks ledger.Acks) {
 	c.t.Helper()
 	cfg, err := pgx.ParseConfig(dsn)
 	c.must(err)
@@ -140,15 +141,9 @@ func (c fixture) checkLedger(dsn string, acks []clustertest.Ack) {
 	conn, err := pgx.ConnectConfig(c.t.Context(), cfg)
 	c.must(err)
 	defer func() { _ = conn.Close(context.Background()) }()
-	var ids []int
-	for _, a := range acks {
-		ids = append(ids, a.ID)
-	}
-	var found int
-	c.must(conn.QueryRow(c.t.Context(), "SELECT count(*) FROM public.ledger WHERE id = ANY($1)", ids).Scan(&found))
-	if found != len(ids) || found == 0 {
-		c.t.Errorf("the restored database has %d of %d acknowledged writes", found, len(ids))
-	}
+	var ids []string
+	c.must(conn.QueryRow(c.t.Context(), "SELECT array_agg(id::text) FROM public.ledger").Scan(&ids))
+	acks.Require(c.t, ids)
 }
 
 func (c fixture) wantText(text string, parts ...string) {

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -48,7 +49,7 @@ func (c fixture) awaitAlarmText(text string) {
 // fact is a query that returns true in the application's database.
 type fact string
 
-func hasWrites(acks []clustertest.Ack) fact {
+func hasWrites(acks ledger.Acks) fact {
 	ids := []string{}
 	for _, a := range acks {
 		ids = append(ids, fmt.Sprint(a.ID))

@@ -132,6 +132,7 @@ func TestUnmountedCopy(t *testing.T) {
 
 // A session that lowers synchronous_commit commits without standbys, but its WAL is not archived.
 func TestWALThatWaitsForTheQuorum(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{InitFlags: []string{"--mode", "required"}})
 	a, standbys := c.Primary(), c.Standbys()
 	c.awaitNoAlarm()

@@ -128,6 +128,7 @@ func (c fixture) awaitRefusal() {
 }
 
 func TestAllHostsReverted(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newImaged(t, clustertest.Options{})
 	image := c.Snapshot()
 	c.mark("b")

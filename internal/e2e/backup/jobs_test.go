@@ -15,6 +15,7 @@ import (
 )
 
 func TestNextAgentRemovesAnInterruptedVerification(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Nodes[0]
 	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"), "backup_every: 2s", "verify_every: 1s", "verify_dir: "+a.Dir())
@@ -40,6 +41,7 @@ func TestNextAgentRemovesAnInterruptedVerification(t *testing.T) {
 
 // The only member verifies and backs up at the same time. Its scratch server is frozen.
 func TestBackupsGoOnBesideAVerificationThatHangs(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newCluster(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Nodes[0]
 	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"), "backup_every: 2s", "verify_every: 1s", "verify_dir: "+a.Dir(), "keep: 1")

@@ -26,6 +26,7 @@ func (c fixture) wantEntries(dir string, want ...string) {
 }
 
 func TestRebuildKeepsDisks(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	a, b, mnt := c.Node("a"), c.Node("b"), filepath.Join(c.Dir, "mnt")
 	for _, n := range c.Nodes {

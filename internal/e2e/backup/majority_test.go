@@ -158,6 +158,7 @@ func TestRevertedMajorityMeetsTheThirdMember(t *testing.T) {
 
 // Each reverted member learns that its Raft log is old before it hears from the other.
 func TestRevertedMajorityCannotVote(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newMajority(t, false, imaged.switchOver)
 	c.revert(c.image, c.reverted...)
 	for _, n := range c.reverted {
@@ -207,6 +208,7 @@ func (c majority) recoverAndReplace() {
 
 // Without an archive, only the primary's state directory remembers the commits.
 func TestAllDataDirectoriesReverted(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	var image clustertest.Image
 	c := newMajority(t, false, func(c imaged) { image = c.Snapshot() })
 	primary := c.Primary()
@@ -226,6 +228,7 @@ func TestAllDataDirectoriesReverted(t *testing.T) {
 
 // The reverted primary fills the lost positions with new WAL, and is replaced before it admits clients.
 func TestRevertedPrimaryIsReplacedWhileStarting(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	var image clustertest.Image
 	c := newMajority(t, false, func(c imaged) { image = c.Snapshot() })
 	primary, standbys := c.Primary(), c.Standbys()

@@ -191,6 +191,7 @@ func (c fixture) lastBackupMember() string {
 // TestDamagedPages damages the primary and a standby in different pages. Both are rebuilt from the
 // one sound member, and no row is lost.
 func TestDamagedPages(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newPagesCluster(t, clustertest.Options{})
 	c.createTables("t", "u")
 	a, b := c.Primary(), c.Standbys()[0]

@@ -74,6 +74,7 @@ func (c share) checkPromise(facts ...fact) {
 }
 
 func TestUnmountedShare(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{}, "b")
 	a, b := c.Node("a"), c.Node("b")
 	c.awaitAlarmText("archive-not-shared on b")
@@ -107,6 +108,7 @@ func TestUnmountedShare(t *testing.T) {
 }
 
 func TestPlannedStop(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	from, a := []string{"--from", c.path("")}, c.Primary()
 	c.awaitNoAlarm()
@@ -129,6 +131,7 @@ func TestPlannedStop(t *testing.T) {
 }
 
 func TestStoppedClusterKnowsItsArchive(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	a, standby := c.Primary(), c.Standbys()[0]
 	c.awaitNoAlarm()
@@ -305,6 +308,7 @@ func (c share) wantNoStoredSetting(text string) {
 }
 
 func TestSettingsAndLostObjects(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	c.Primary().MustRun("switchover")
 	c.AwaitHealthy()
@@ -347,6 +351,7 @@ func TestSettingsAndLostObjects(t *testing.T) {
 }
 
 func TestLinksInTheDataDirectory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Nodes[0]
 	database := filepath.Join(a.DataDir(), "base", a.Exec("postgres", "SELECT oid FROM pg_database WHERE datname = 'template0'"))
@@ -414,6 +419,7 @@ func TestThrottledBucket(t *testing.T) {
 }
 
 func TestMembersWithOtherArchiveSettings(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	b := c.Standbys()[0]
 	key, err := age.GenerateX25519Identity()

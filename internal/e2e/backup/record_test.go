@@ -38,6 +38,7 @@ func TestRecordPageCheck(t *testing.T) {
 
 // Every data directory comes back from an older image.
 func TestRecordDataWentBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	var image clustertest.Image
 	c := newMajority(t, false, func(c imaged) { image = c.Snapshot() })
 	primary := c.Primary()

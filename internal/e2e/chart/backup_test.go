@@ -49,7 +49,7 @@ func TestAllVolumesLost(t *testing.T) {
 	l := r.startLoad(r.uri())
 	r.awaitBackup()
 	r.holdfast("db-1", "backup", "verify")
-	l.stop()
+	l.Stop()
 	r.awaitArchived(l.uri)
 
 	r.wipe("db-0", "db-1", "db-2")
@@ -103,7 +103,7 @@ func TestMigrateFromCloudNativePG(t *testing.T) {
 	r.Apply(r.namespace, `{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Backup", "metadata": {"name": "last"}, "spec": {"cluster": {"name": "old"}}}`)
 	r.kubectl("wait", "backup/last", "--for=jsonpath={.status.phase}=completed", "--timeout=3m")
 	l.awaitWrites() // these are only in the WAL
-	l.stop()
+	l.Stop()
 
 	psql("SELECT pg_create_restore_point('moved')")
 	segment := psql("SELECT pg_walfile_name(pg_switch_wal())")

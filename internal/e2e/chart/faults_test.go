@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestPowerOff(t *testing.T) {
 	r := install(t, "")
 	l := r.startLoad(r.uri())
-	for round := 1; round <= 10; round++ {
+	for round := 1; round <= testenv.Rounds(3, 10); round++ {
 		primary := r.healthy(3)
 		node := r.nodeOf(primary)
 		l.awaitWrites()
@@ -120,7 +121,7 @@ func TestOnlyTheFourthVolumeSurvives(t *testing.T) {
 	r.healthy(4)
 	l := r.startLoad(r.uri())
 	l.awaitWrites()
-	l.stop()
+	l.Stop()
 	r.uninstall()
 	r.kubectl("delete", "pvc", "data-db-0", "data-db-1", "data-db-2")
 

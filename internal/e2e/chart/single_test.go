@@ -66,7 +66,7 @@ func TestSingleVolumeLost(t *testing.T) {
 	r.helm("install", archiveValues(endpoint, "pg", "")+"replicas: 1", "--wait")
 	l := r.startLoad(r.uri())
 	r.awaitBackup()
-	l.stop()
+	l.Stop()
 	r.awaitArchived(l.uri)
 
 	r.wipe("db-0")

@@ -47,6 +47,7 @@ func (d *drill) awaitUnwritable(n *clustertest.Node, kind, why string) {
 }
 
 func TestFrozenSingleNode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	file, err := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid"))
 	d.must(err)
@@ -71,6 +72,7 @@ func TestFrozenSingleNode(t *testing.T) {
 }
 
 func TestReadOnlyDatabases(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	const kind, readOnly = "databases-read-only", " SET default_transaction_read_only = "
 	n.Exec("postgres", "ALTER DATABASE app"+readOnly+"on")
@@ -84,6 +86,7 @@ func TestReadOnlyDatabases(t *testing.T) {
 }
 
 func TestEmptyDatabaseHidesNoReadOnlyOne(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	n.Exec("app", "CREATE TABLE public.orders ()")
 	n.Exec("postgres", "CREATE DATABASE other", "ALTER DATABASE app SET default_transaction_read_only = on")
@@ -93,6 +96,7 @@ func TestEmptyDatabaseHidesNoReadOnlyOne(t *testing.T) {
 }
 
 func TestConnectionLimitReached(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	for range 5 {
 		c, err := pgconn.Connect(t.Context(), n.AppDSN())
@@ -113,6 +117,7 @@ func TestConnectionLimitReached(t *testing.T) {
 }
 
 func TestOldTransactions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	for _, setting := range []string{"holdfast.long_transaction=banana", "holdfast.long_transactions=8h"} {
 		if r := n.Run("config", "set", setting); r.Code == 0 {
@@ -139,6 +144,7 @@ func TestOldTransactions(t *testing.T) {
 }
 
 func TestNoFreeConnection(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	var held []*pgconn.PgConn
 	for {
@@ -196,6 +202,7 @@ func TestFailingPreload(t *testing.T) {
 }
 
 func TestDamagedLibraryAndMissingDictionary(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)
 	library := filepath.Join(n.Dir(), "empty.so")
 	d.must(os.WriteFile(library, nil, 0o644))

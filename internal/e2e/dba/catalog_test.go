@@ -33,6 +33,7 @@ const terminateAgent = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_act
 
 // TestUserSettings fails over and rewinds under settings at every level.
 func TestUserSettings(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := startScenario(t, clustertest.Options{})
 	p := s.Primary()
 	if schema := p.Exec("postgres", "CREATE TABLE mine (id int)", "SELECT schemaname FROM pg_tables WHERE tablename = 'mine'"); schema != "public" {

@@ -24,6 +24,7 @@ func requireWrapper(t *testing.T, wrapper []string) {
 
 // TestRestrictedProc runs agents as root with a container's view of /proc.
 func TestRestrictedProc(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	noPtrace := []string{"setpriv", "--bounding-set=-sys_ptrace"}
 	hidepid := append([]string{"unshare", "--mount", "sh", "-c", `mount -t proc -o hidepid=2,gid=64999 proc /proc && exec "$@"`, "sh"}, noPtrace...)
 	for name, wrapper := range map[string][]string{"no CAP_SYS_PTRACE": noPtrace, "hidepid": hidepid} {
@@ -61,6 +62,7 @@ func TestRestrictedProc(t *testing.T) {
 
 // TestInvisiblePostgres starts an agent in a PID namespace that lacks its running server.
 func TestInvisiblePostgres(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	wrapper := []string{"unshare", "--pid", "--kill-child", "--mount-proc", "--net", "sh", "-c", `ip link set lo up && exec "$@"`, "sh"}
 	requireWrapper(t, wrapper)
 	s := startScenario(t, clustertest.Options{Nodes: []string{"a"}})

@@ -8,10 +8,12 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestMissingExtension gives each member its own directory of libraries. An agent's restart brings the next scan forward.
 func TestMissingExtension(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	d := &drill{Cluster: clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}}), t: t}
 	primary, standby := d.Primary(), d.Standbys()[0]

@@ -13,6 +13,7 @@ import (
 
 // The primary fails before the standbys have restarted with its new limit.
 func TestFailoverAfterRaisedLimit(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d := startDrill(t)
 	d.Primary().Exec("postgres", "ALTER SYSTEM SET max_locks_per_transaction = 128")
 	d.Primary().MustRun("restart")

@@ -86,6 +86,7 @@ func limitReplay(c *clustertest.Cluster, limit string, throttle bool) {
 }
 
 func TestReplayBacklog(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d := startDrill(t)
 	primary := d.Primary()
 	d.Await("a short expected failover", func(s api.Status) bool {
@@ -115,7 +116,6 @@ func TestReplayBacklog(t *testing.T) {
 	d.load.AwaitWrites()
 
 	t.Run("paused and failed", func(t *testing.T) {
-		testenv.SkipUnlessLong(t)
 		d.Await("a backlog within the limit", func(s api.Status) bool { return s.FailoverReady && s.CommitDelay > 0 })
 		for _, n := range d.Standbys() {
 			n.Exec("postgres", "SELECT pg_wal_replay_pause()")

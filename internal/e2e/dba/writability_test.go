@@ -28,6 +28,7 @@ func age(n *clustertest.Node, ids int64) {
 }
 
 func TestWraparound(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	d := startDrill(t, func(d *drill) {
 		for _, n := range d.Nodes {
@@ -79,6 +80,7 @@ func TestWraparound(t *testing.T) {
 
 // A former primary with a full disk must not answer logins with an error, at which libpq stops.
 func TestFullMemberLetsClientsPass(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	d := startDrill(t, func(d *drill) {
 		for _, n := range d.Nodes {

@@ -35,7 +35,7 @@ func BenchmarkImport(b *testing.B) {
 				measured := m.measureGap()
 				m.expect(0, cutover)
 				g := <-measured
-				m.load.stop()
+				m.load.Stop()
 				m.goBack("shop")
 				p := m.dumpAndRestore()
 				b.Logf("check %s, first copy %s, dump and restore %s, write gap %s; load %s", checked, copied, p, g, strings.TrimSpace(readFile(b, "/proc/loadavg")))

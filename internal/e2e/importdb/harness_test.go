@@ -11,8 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -156,80 +155,27 @@ func mustQuery(t testing.TB, dsn string, statements ...string) string {
 	return out
 }
 
-// load writes to the source as a role that is not the owner, and logs what was acknowledged.
-type load struct {
-	stop func()
+// transaction overrides a read-only default, as any application may.
+const transaction = `BEGIN READ WRITE; UPDATE sessions SET hits = hits + 1; INSERT INTO ledger VALUES (%d);
+	INSERT INTO orders (customer, amount) VALUES (1 + %[1]d %% 50, nextval('tickets')); DELETE FROM keyless WHERE n = 1 + %[1]d %% 7;
+	UPDATE keyless_json SET n = n + 1; UPDATE generated_key SET hits = hits + 1; SELECT lo_put(9001, 0, '%[1]d'); COMMIT`
 
-	mu     sync.Mutex
-	acked  []int64
-	errors []error
-}
-
-var lastID atomic.Int64
-
-func startLoad(t testing.TB, dsn string) *load {
-	ctx, cancel := context.WithCancel(context.Background())
-	var writers sync.WaitGroup
-	l := &load{stop: func() { cancel(); writers.Wait() }}
-	t.Cleanup(l.stop)
-	for range 2 {
-		writers.Go(func() {
-			for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-				if err := l.session(ctx, dsn); ctx.Err() == nil {
-					l.mu.Lock()
-					l.errors = append(l.errors, err)
-					l.mu.Unlock()
-				}
-			}
-		})
-	}
-	return l
-}
-
-func (l *load) session(ctx context.Context, dsn string) error {
-	conn, err := pgconn.Connect(ctx, dsn)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close(ctx) }()
-	for ; ; time.Sleep(40 * time.Millisecond) {
-		id := lastID.Add(1)
-		// It overrides a read-only default, as any application may.
-		if err := conn.Exec(ctx, fmt.Sprintf(`BEGIN READ WRITE; UPDATE sessions SET hits = hits + 1; INSERT INTO ledger VALUES (%d);
-			INSERT INTO orders (customer, amount) VALUES (1 + %[1]d %% 50, nextval('tickets')); DELETE FROM keyless WHERE n = 1 + %[1]d %% 7;
-			UPDATE keyless_json SET n = n + 1; UPDATE generated_key SET hits = hits + 1; SELECT lo_put(9001, 0, '%[1]d'); COMMIT`, id)).Close(); err != nil {
-			return err
-		}
-		l.mu.Lock()
-		l.acked = append(l.acked, id)
-		l.mu.Unlock()
-	}
-}
-
-func (l *load) snapshot() (acked []int64, errs []error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.acked), slices.Clone(l.errors)
+// startLoad writes to the source as a role that is not the owner.
+func startLoad(t testing.TB, dsn string) *ledger.Load {
+	client := ledger.Client{Servers: ledger.Servers(t, dsn), Write: transaction, Pause: 40 * time.Millisecond}
+	return ledger.Start(t, client, client)
 }
 
 // requireEqual compares both sides as superusers, and looks for every acknowledged write.
-func requireEqual(t testing.TB, sourceDSN, targetDSN string, l *load) {
+func requireEqual(t testing.TB, sourceDSN, targetDSN string, l *ledger.Load) {
 	t.Helper()
-	l.stop()
+	l.Stop()
 	contents := readFile(t, "testdata/contents.sql")
 	want, got := mustQuery(t, sourceDSN, contents), mustQuery(t, targetDSN, contents)
 	if want != got || strings.Count(want, "\n") < 20 {
 		t.Errorf("the source has\n%s\nand the target\n%s", want, got)
 	}
-	present := map[string]bool{}
-	for id := range strings.FieldsSeq(mustQuery(t, targetDSN, "SELECT id FROM ledger")) {
-		present[id] = true
-	}
-	acked, _ := l.snapshot()
-	lost := slices.DeleteFunc(slices.Clone(acked), func(id int64) bool { return present[strconv.FormatInt(id, 10)] })
-	if t.Logf("%d writes acknowledged, %d lost", len(acked), len(lost)); len(lost) > 0 || len(acked) == 0 {
-		t.Errorf("lost: %v", lost)
-	}
+	l.Acks().Require(t, strings.Fields(mustQuery(t, targetDSN, "SELECT id FROM ledger")))
 }
 
 // move is a source under load and a cluster.
@@ -237,7 +183,7 @@ type move struct {
 	*clustertest.Cluster
 	t      testing.TB
 	source *source
-	load   *load
+	load   *ledger.Load
 	before string // the source's footprint
 }
 
@@ -336,18 +282,13 @@ func (m *move) awaitAlarm(kind string, on bool) {
 // awaitWrites waits until the source acknowledges new writes.
 func (m *move) awaitWrites() {
 	m.t.Helper()
-	before, _ := m.load.snapshot()
-	m.Eventually("writes to the source", func() error {
-		if now, errs := m.load.snapshot(); len(now) < len(before)+5 {
-			return errors.Join(errors.New("none was acknowledged"), errors.Join(errs[max(len(errs)-1, 0):]...))
-		}
-		return nil
-	})
+	now := time.Now()
+	m.Eventually("writes to the source", func() error { return m.load.Wrote(5, now) })
 }
 
 func (m *move) requireUndisturbed() {
 	m.t.Helper()
-	if _, errs := m.load.snapshot(); len(errs) > 0 {
+	if errs := m.load.Errors(); len(errs) > 0 {
 		m.t.Fatalf("the source's application failed before the cutover: %v", errs[0])
 	}
 }

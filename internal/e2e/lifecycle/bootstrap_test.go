@@ -45,6 +45,7 @@ func expectYield(t *testing.T, c *clustertest.Cluster) {
 }
 
 func TestBlankFounderYields(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Node("a")

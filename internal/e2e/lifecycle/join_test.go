@@ -11,6 +11,7 @@ import (
 )
 
 func TestJoinKeepsTheMajority(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
 	d := c.AddNode("d")

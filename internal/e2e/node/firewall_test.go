@@ -84,9 +84,7 @@ func (d *drill) serves() {
 			d.t.Fatalf("no host serves steadily within %s", patience)
 		}
 	}
-	if lost := d.w.lost(); len(lost) > 0 {
-		d.t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
+	d.w.requireNoLoss()
 }
 
 func (d *drill) acceptsWrite(i int) bool {
@@ -131,7 +129,7 @@ func (d *drill) switchesOver(to int) {
 // limitGap fails the test if writes stopped for too long since began.
 func (d *drill) limitGap(began time.Time, limit time.Duration) {
 	d.t.Helper()
-	gap := d.w.longestSince(began)
+	gap := d.w.Acks().LongestGap(began)
 	d.t.Logf("longest gap between acknowledgements: %v", gap.Round(time.Millisecond))
 	d.tellLogs()
 	if gap > limit+d.stood(began) {
@@ -141,6 +139,7 @@ func (d *drill) limitGap(began time.Time, limit time.Duration) {
 
 // TestOneWayAgentPort closes a standby's agent port. It can still call out, and so win Raft's leadership.
 func TestOneWayAgentPort(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	d, began := newDrill(t), time.Now()
 	d.firewall(d.standby, "input", toAgent+drop)
 	d.named(d.primary)

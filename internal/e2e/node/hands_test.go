@@ -53,10 +53,8 @@ func (w *writer) whole() {
 	if _, err := w.firstAfter(time.Now()); err != nil {
 		c.t.Fatal(err)
 	}
-	w.stop()
-	if lost := w.lost(); len(lost) > 0 {
-		c.t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
+	w.Stop()
+	w.requireNoLoss()
 	c.tellLogs()
 }
 
@@ -93,6 +91,7 @@ func TestStopBegunByHand(t *testing.T) {
 // TestStartedByHand: Postgres on the primary's and on a standby's directory was started by
 // somebody else while no agent was there. The agents end it and start it as their own.
 func TestStartedByHand(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newTrioWith(t, []string{"HOLDFAST_UNGUARDED=yes"}, "local-nvme") // nobody else ends it meanwhile
 	w := c.write()
 	s := c.await("open", func(s status) bool { return s.Open && len(s.S) == 2 })

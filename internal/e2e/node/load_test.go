@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -15,17 +16,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestFullCPU runs `pgbench -c 8` as fast as it goes, for an hour (or as many
-// minutes as HOLDFAST_MINUTES says): nobody takes a busy primary for a dead one.
+// TestFullCPU runs `pgbench -c 8` as fast as it goes, for a minute, an hour in a soak,
+// or HOLDFAST_MINUTES: nobody takes a busy primary for a dead one.
 func TestFullCPU(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	minutes, _ := strconv.Atoi(os.Getenv("HOLDFAST_MINUTES"))
-	switch {
-	case minutes > 0:
-	case long():
-		minutes = 60
-	default:
-		testenv.SkipFor(t, testenv.LongSuite, "an hour of load: set HOLDFAST_LONG, or HOLDFAST_MINUTES")
-	}
+	minutes = cmp.Or(minutes, testenv.Rounds(1, 60))
 	c := newTrio(t, "local-nvme")
 	pgbench := filepath.Join(c.bin, "pgbench")
 	run := func(from place.Host, env []string, args ...string) string {

@@ -16,10 +16,7 @@ import (
 // about a second, nothing acknowledged is lost, and the old one comes back without
 // a person.
 func TestPrimaryLosesPower(t *testing.T) {
-	rounds := 2
-	if long() {
-		rounds = 30
-	}
+	rounds := testenv.Rounds(2, 30)
 	if v := os.Getenv("HOLDFAST_ROUNDS"); v != "" {
 		rounds, _ = strconv.Atoi(v)
 	}
@@ -41,11 +38,9 @@ func TestPrimaryLosesPower(t *testing.T) {
 			s, _ := c.statusOf((old + 1) % 3)
 			t.Fatalf("round %d: %v: %+v", round, err, s)
 		}
-		first = append(first, a.at.Sub(began))
+		first = append(first, a.At.Sub(began))
 		n := c.await("another leads", func(x status) bool { return x.Open && x.Primary != s.Primary })
-		if lost := w.lost(); len(lost) > 0 {
-			t.Fatalf("round %d: %d acknowledged writes are lost, such as %v", round, len(lost), lost[:min(5, len(lost))])
-		}
+		w.requireNoLoss()
 		if err := c.hosts[old].(place.PowerCycler).On(context.WithoutCancel(t.Context())); err != nil {
 			t.Fatal(err)
 		}
@@ -58,16 +53,17 @@ func TestPrimaryLosesPower(t *testing.T) {
 			p.Detected, p.Named, p.Promoted, p.Opened, first[round].Round(time.Millisecond), rejoin[round].Round(time.Millisecond))
 	}
 	c.tellLogs()
-	w.stop()
+	w.Stop()
 	slices.Sort(first)
 	slices.Sort(rejoin)
-	t.Logf("%d cuts, %d writes acknowledged, 0 lost: first write p50 %v, max %v; back in S p50 %v, max %v", rounds, len(w.acked),
+	t.Logf("%d cuts, %d writes acknowledged, 0 lost: first write p50 %v, max %v; back in S p50 %v, max %v", rounds, len(w.Acks()),
 		first[len(first)/2].Round(time.Millisecond), first[len(first)-1].Round(time.Millisecond), rejoin[len(rejoin)/2].Round(time.Millisecond), rejoin[len(rejoin)-1].Round(time.Millisecond))
 }
 
 // TestRestart restarts the primary's Postgres under load, as announced: nobody is
 // elected, nothing is lost, and nobody is taken for one whose disk lost something.
 func TestRestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	rounds := 2
 	if v := os.Getenv("HOLDFAST_ROUNDS"); v != "" {
 		rounds, _ = strconv.Atoi(v)
@@ -84,7 +80,7 @@ func TestRestart(t *testing.T) {
 		if _, err := w.firstAfter(time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		gap := w.longestSince(began)
+		gap := w.Acks().LongestGap(began)
 		now := c.await("whole again", func(s status) bool { return s.Open && len(s.S) == 2 })
 		if now.Epoch == before.Epoch {
 			gaps = append(gaps, gap)
@@ -93,9 +89,7 @@ func TestRestart(t *testing.T) {
 		}
 		before = now
 	}
-	if lost := w.lost(); len(lost) > 0 {
-		t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
+	w.requireNoLoss()
 	c.tellLogs()
 	slices.Sort(gaps)
 	t.Logf("%d restarts without an election; longest gap between acknowledgements p50 %v, max %v", rounds,
@@ -146,9 +140,7 @@ func TestReplacedHosts(t *testing.T) {
 		c.start(i)
 	}
 	c.await("open again", func(s status) bool { return s.Open })
-	if lost := w.lost(); len(lost) > 0 {
-		t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
+	w.requireNoLoss()
 	if _, err := w.firstAfter(time.Now()); err != nil {
 		t.Fatal(err)
 	}

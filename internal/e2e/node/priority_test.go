@@ -72,6 +72,7 @@ func niceOfBackup(t *testing.T, n *clustertest.Node) (nice int) {
 
 // Root raises the agent. Without CAP_SYS_NICE, the next agent lowers the Postgres that it finds.
 func TestAgentHasPrecedence(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	if os.Geteuid() != 0 || priority.Of(os.Getpid()).Nice > 4 {
 		testenv.SkipMissing(t, "root", "run it as root, without nice")
 	}

@@ -41,6 +41,7 @@ const restWindow = 3 * time.Second
 // limits: a cluster takes some time to settle, a few checks run only once a minute, and an agent
 // that notices a stall of the machine stays active for 10 s.
 func TestAtRest(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--archive", t.TempDir()}})
 	rested := make([]string, len(c.Nodes)) // the counts of each agent's window
 	c.Eventually("the agents to stay within their limits", func() error {

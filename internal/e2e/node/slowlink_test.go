@@ -43,7 +43,7 @@ func TestSlowLinks(t *testing.T) {
 			if now := d.await("whole", whole); now.Epoch != before.Epoch && !d.excused() {
 				t.Errorf("epoch %d became %d without a fault: %+v", before.Epoch, now.Epoch, now.Failovers)
 			}
-			t.Logf("median commit %v, longest gap %v", d.w.medianSince(began).Round(100*time.Microsecond), d.w.longestSince(began).Round(time.Millisecond))
+			t.Logf("median commit %v, longest gap %v", d.w.medianSince(began).Round(100*time.Microsecond), d.w.Acks().LongestGap(began).Round(time.Millisecond))
 			var times []time.Duration
 			for range 5 {
 				times = append(times, r.failOver(d.w, d.index(d.await("whole", whole).Primary)).Round(time.Millisecond))
@@ -55,13 +55,9 @@ func TestSlowLinks(t *testing.T) {
 }
 
 func (w *writer) medianSince(t time.Time) time.Duration {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	var took []time.Duration
-	for _, a := range w.acked {
-		if a.sent.After(t) {
-			took = append(took, a.at.Sub(a.sent))
-		}
+	for _, a := range w.Acks().SentAfter(t) {
+		took = append(took, a.At.Sub(a.Sent))
 	}
 	if len(took) == 0 {
 		w.c.t.Fatal("no write was acknowledged")
@@ -98,7 +94,7 @@ func (r *relay) failOver(w *writer, primary int) time.Duration {
 	}
 	r.start(primary)
 	r.attach(primary)
-	return first.at.Sub(began)
+	return first.At.Sub(began)
 }
 
 // attach routes a running node's packets to the other nodes through the relay.

@@ -36,6 +36,7 @@ const burnCPU = "DO $$BEGIN LOOP END LOOP; END$$"
 
 // TestShortStorm also covers the hosts' lack of privileges: the lab's agents are not root.
 func TestShortStorm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := newStorm(t, false)
 	s.busyQueries(85)
 	s.endure(10*time.Second, func() {
@@ -46,7 +47,7 @@ func TestShortStorm(t *testing.T) {
 	})
 }
 
-// TestStorms holds each storm for two minutes, and then cuts the primary's power.
+// TestStorms holds each storm for testenv.StormLength, and then cuts the primary's power.
 func TestStorms(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for _, kind := range []struct {
@@ -327,7 +328,7 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 	}
 	_, err = w.firstAfter(time.Now())
 	s.must(err)
-	gap := w.longestSince(began)
+	gap := w.Acks().LongestGap(began)
 	inspect()
 
 	cut, _, err := s.hosts[s.primary].(place.PowerCycler).Off(s.ctx)
@@ -335,10 +336,8 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 	first, err := w.firstAfter(time.Now())
 	s.must(err)
 	s.tellLogs()
-	if lost := w.lost(); len(lost) > 0 {
-		s.t.Fatalf("%d acknowledged writes are lost", len(lost))
-	}
-	s.t.Logf("the longest gap between commits was %v, and a power cut cost %v", gap.Round(time.Millisecond), first.at.Sub(cut).Round(time.Millisecond))
+	w.requireNoLoss()
+	s.t.Logf("the longest gap between commits was %v, and a power cut cost %v", gap.Round(time.Millisecond), first.At.Sub(cut).Round(time.Millisecond))
 }
 
 // sharedArchive returns a directory that all hosts can write to.

@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -26,6 +25,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
@@ -38,8 +39,6 @@ const (
 	// length begins an election.
 	excuse, lately = 500 * time.Millisecond, 20 * time.Second
 )
-
-func long() bool { return os.Getenv("HOLDFAST_LONG") != "" }
 
 // trio is three nodes on three hosts, and a host for clients.
 type trio struct {
@@ -255,9 +254,13 @@ func (c *trio) index(name string) int {
 
 // connect opens a session on a node from another host.
 func (c *trio) connect(ctx context.Context, from place.Host, i int) (*pgx.Conn, error) {
+	return pgx.ConnectConfig(ctx, c.login(from, i))
+}
+
+func (c *trio) login(from place.Host, i int) *pgx.ConnConfig {
 	cfg, err := pgx.ParseConfig("")
 	if err != nil {
-		return nil, err
+		c.t.Fatal(err)
 	}
 	cfg.Host, cfg.Port, cfg.User, cfg.Password, cfg.Database = c.hosts[i].Addr(), 5432, c.user, c.secret, "postgres"
 	cfg.TLSConfig, cfg.Fallbacks = nil, nil
@@ -265,7 +268,7 @@ func (c *trio) connect(ctx context.Context, from place.Host, i int) (*pgx.Conn, 
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return from.Dial(ctx, network, addr)
 	}
-	return pgx.ConnectConfig(ctx, cfg)
+	return cfg
 }
 
 // local runs statements on a node's own socket, as its superuser.
@@ -324,164 +327,50 @@ func (c *trio) excused() bool {
 	return still > excuse
 }
 
-// writer is a client that writes one id after the other wherever it is let in.
+// writer has one client for each node, which writes while that node takes writes.
 type writer struct {
-	c     *trio
-	end   context.CancelFunc
-	done  sync.WaitGroup
-	mu    sync.Mutex
-	next  int64
-	acked []ack
-	last  [3]error // why the last session on each node ended
+	*ledger.Load
+	c *trio
 }
 
-type ack struct {
-	id   int64
-	sent time.Time
-	at   time.Time
-}
-
-// write begins a load that lasts until stop. Each of three workers holds on to
-// one node and writes while that takes writes.
 func (c *trio) write() *writer {
-	ctx, cancel := context.WithCancel(c.t.Context())
-	w := &writer{c: c, end: cancel}
+	var clients []ledger.Client
 	for i := range c.hosts {
-		w.done.Go(func() { w.run(ctx, i) })
+		server := c.login(c.client, i).Config
+		server.ConnectTimeout = time.Second + c.slack
+		clients = append(clients, ledger.Client{Servers: []*pgconn.Config{&server}, Timeout: 2*time.Second + c.slack, Pause: 2 * time.Millisecond, WaitsOnStandby: true})
 	}
-	c.t.Cleanup(w.stop)
-	return w
-}
-
-func (w *writer) run(ctx context.Context, i int) {
-	for ctx.Err() == nil {
-		w.session(ctx, i)
-		select {
-		case <-ctx.Done():
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
-func (w *writer) session(ctx context.Context, i int) {
-	each, cancel := context.WithTimeout(ctx, time.Second+w.c.slack)
-	conn, err := w.c.connect(each, w.c.client, i)
-	cancel()
-	if err != nil {
-		w.ended(i, err)
-		return
-	}
-	defer func() {
-		end, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-		defer cancel()
-		_ = conn.Close(end)
-	}()
-	for ctx.Err() == nil {
-		w.mu.Lock()
-		w.next++
-		id := w.next
-		w.mu.Unlock()
-		sent := time.Now()
-		each, cancel := context.WithTimeout(ctx, 2*time.Second+w.c.slack)
-		_, err := conn.Exec(each, "INSERT INTO public.ledger VALUES ($1)", id)
-		cancel()
-		var pg *pgconn.PgError
-		if errors.As(err, &pg) && pg.Code == "25006" { // a standby: another session each time would keep a processor busy
-			w.ended(i, err)
-			time.Sleep(20 * time.Millisecond)
-			continue
-		}
-		if err != nil {
-			w.ended(i, err)
-			return
-		}
-		w.mu.Lock()
-		w.acked = append(w.acked, ack{id, sent, time.Now()})
-		w.mu.Unlock()
-		time.Sleep(2 * time.Millisecond) // a load, not a race
-	}
-}
-
-func (w *writer) ended(i int, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.last[i] = err
-}
-
-func (w *writer) stop() {
-	w.end()
-	w.done.Wait()
+	return &writer{ledger.Start(c.t, clients...), c}
 }
 
 // firstAfter waits for the first acknowledgement of a write sent after t.
-func (w *writer) firstAfter(t time.Time) (ack, error) {
-	deadline := time.Now().Add(patience)
-	for time.Now().Before(deadline) {
-		w.mu.Lock()
-		for _, a := range w.acked {
-			if a.sent.After(t) {
-				w.mu.Unlock()
-				return a, nil
-			}
-		}
-		w.mu.Unlock()
-		time.Sleep(5 * time.Millisecond)
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return ack{}, fmt.Errorf("no write was acknowledged again; the last sessions ended with: %v", w.last)
-}
-
-// longestSince is the longest time between two acknowledgements since t.
-func (w *writer) longestSince(t time.Time) (gap time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for i := 1; i < len(w.acked); i++ {
-		if w.acked[i].at.After(t) {
-			gap = max(gap, w.acked[i].at.Sub(w.acked[i-1].at))
-		}
-	}
-	return gap
-}
-
-// lost returns the acknowledged ids that the primary does not hold. Whoever led
-// before and after the read is believed: another may be elected at any time.
-func (w *writer) lost() []int64 {
-	w.c.t.Helper()
-	w.mu.Lock() // what is acknowledged from here on may not be among what is read
-	acked := slices.Clone(w.acked)
-	w.mu.Unlock()
+func (w *writer) firstAfter(t time.Time) (ledger.Ack, error) {
 	ctx, cancel := context.WithTimeout(w.c.t.Context(), patience)
 	defer cancel()
-	var held string
+	if wait.Until(ctx, 20*time.Millisecond, func() bool { return w.Wrote(1, t) == nil }) != nil {
+		return ledger.Ack{}, fmt.Errorf("no write within %s: %w", patience, w.Wrote(1, t))
+	}
+	return w.Acks().SentAfter(t)[0], nil
+}
+
+// requireNoLoss looks for the acknowledged writes on the primary. It believes a node that led
+// before and after the read, because another may be elected at any time.
+func (w *writer) requireNoLoss() {
+	w.c.t.Helper()
+	acks := w.Acks() // later ones may be missing from what is read
+	ctx, cancel := context.WithTimeout(w.c.t.Context(), patience)
+	defer cancel()
 	for {
 		led := w.c.await("open", func(s status) bool { return s.Open })
 		out, err := w.c.local(ctx, w.c.index(led.Primary), "SELECT id FROM public.ledger")
-		if err == nil {
-			if s := w.c.await("open", func(s status) bool { return s.Open }); s.Epoch == led.Epoch {
-				held = out
-				break
-			}
+		if err == nil && w.c.await("open", func(s status) bool { return s.Open }).Epoch == led.Epoch {
+			acks.Require(w.c.t, strings.Fields(out))
+			return
 		}
 		if ctx.Err() != nil {
 			w.c.t.Fatalf("the ledger cannot be read on %s: %v\n%s", led.Primary, err, out)
 		}
 	}
-	have := map[int64]bool{}
-	for _, line := range strings.Fields(held) {
-		var id int64
-		if _, err := fmt.Sscan(line, &id); err != nil {
-			w.c.t.Fatal(err)
-		}
-		have[id] = true
-	}
-	var out []int64
-	for _, a := range acked {
-		if !have[a.id] {
-			out = append(out, a.id)
-		}
-	}
-	return out
 }
 
 // tail keeps the end of what is written to it.

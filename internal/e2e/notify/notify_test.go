@@ -21,6 +21,7 @@ import (
 
 // TestFailoverIsToldAndShown watches one failover through the webhook and in a browser.
 func TestFailoverIsToldAndShown(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	c := start(t)
 	old, observer := c.Primary(), c.Standbys()[0]

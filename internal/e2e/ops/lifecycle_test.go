@@ -35,12 +35,12 @@ func TestClusterLifecycle(t *testing.T) {
 		}
 	}
 	step := func(name string, do func()) {
-		first, start, from := len(load.Acks())-1, time.Now(), c.Primary().Name
+		start, from := time.Now(), c.Primary().Name
 		do()
 		s := c.AwaitMembers(members...)
 		load.AwaitWrites()
 		t.Logf("%-24s longest gap %4d ms, took %2.0f s, primary %s -> %s, epoch %d",
-			name, longestAckGap(load.Acks()[first:]).Milliseconds(), time.Since(start).Seconds(), from, s.Primary, s.Epoch)
+			name, load.Acks().LongestGap(start).Milliseconds(), time.Since(start).Seconds(), from, s.Primary, s.Epoch)
 	}
 
 	step("grow to 3", func() { join("b", "c") })
@@ -63,11 +63,4 @@ func TestClusterLifecycle(t *testing.T) {
 	for _, name := range "abcdefghi" {
 		awaitNoSlotOf(c, string(name), c.Node("j"))
 	}
-}
-
-func longestAckGap(acks []clustertest.Ack) (gap time.Duration) {
-	for i := 1; i < len(acks); i++ {
-		gap = max(gap, acks[i].At.Sub(acks[i-1].At))
-	}
-	return gap
 }

@@ -60,6 +60,7 @@ func awaitNoSlotOf(c *clustertest.Cluster, name string, on ...*clustertest.Node)
 }
 
 func TestMoveToAnotherHost(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
 	a, b := c.Node("a"), c.AddNode("b")

@@ -51,6 +51,7 @@ func awaitRoles(c *clustertest.Cluster, n *clustertest.Node, last string) {
 }
 
 func TestRenewalServerCertificateAndHook(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{})
 	load := c.StartLoad()
 	old := c.Primary()

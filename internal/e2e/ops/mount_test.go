@@ -20,7 +20,7 @@ func TestLateMount(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := clustertest.Start(t, clustertest.Options{})
 			b := c.Node("b")
-			former := b.Incarnation()
+			former, load := b.Incarnation(), c.StartLoad()
 			for _, swap := range []func(dir string) error{
 				func(dir string) error { return os.Rename(dir, dir+"-unmounted") },
 				func(dir string) error { return errors.Join(os.RemoveAll(dir), os.Rename(dir+"-unmounted", dir)) },
@@ -41,10 +41,20 @@ func TestLateMount(t *testing.T) {
 					b.AwaitRebuild(former)
 				}
 				c.AwaitHealthy()
+				load.AwaitWrites()
+				acks := load.Acks()
+				c.Eventually("every row on the standby", func() error {
+					ids, err := b.Query(clustertest.AppUser, "SELECT id FROM public.ledger")
+					if err != nil {
+						return err
+					}
+					return acks.Check(ids)
+				})
 			}
 			primary := c.Primary()
 			primary.Kill()
 			c.Await("a failover", func(s api.Status) bool { return s.Open && s.Primary != primary.Name })
+			load.Verify()
 		})
 	}
 }

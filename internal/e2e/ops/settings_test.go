@@ -45,6 +45,7 @@ func setLocally(n *clustertest.Node, line string) {
 var withMemory = clustertest.Options{InitFlags: []string{"--memory", "256MB"}}
 
 func TestConfigSetAndRollingRestart(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, withMemory)
 	b := c.Node("b")
 	expectSetting(t, "shared_buffers", "64MB", c.Nodes...)
@@ -64,6 +65,7 @@ func TestConfigSetAndRollingRestart(t *testing.T) {
 }
 
 func TestEditedRules(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: []string{"--hba", "host all all all scram-sha-256"}})
 	a := c.Node("a")
 	a.EditConfig(strings.NewReplacer("scram-sha-256", "ldap ldapserver=127.0.0.1 ldapbasedn=o=x ldapport=none").Replace)
@@ -95,6 +97,7 @@ func TestEditedRules(t *testing.T) {
 }
 
 func TestTypoInNodeFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	var pings atomic.Int64
 	uptime := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { pings.Add(1) }))
 	defer uptime.Close()
@@ -119,6 +122,7 @@ func TestTypoInNodeFile(t *testing.T) {
 }
 
 func TestWrongValueThatOnlyAStartReads(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}})
 	a := c.Node("a")
 	var good string
@@ -191,6 +195,7 @@ func TestTypoOnAWitness(t *testing.T) {
 }
 
 func TestAgentRestartsWithRefusedRule(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"},
 		InitFlags: []string{"--hba", "host all analyst all reject", "--hba", "host all all all scram-sha-256", "--hba", "local all all peer"}})
 	a := c.Node("a")

@@ -31,6 +31,7 @@ func TestNodeStopAfterARestartOfAllAgents(t *testing.T) {
 
 // A playbook may reach the primary while the standby's agent is still restarting.
 func TestNodeStopWaitsForARestartingAgent(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
 	primary, standby := c.Node(c.AwaitHealthy().Primary), c.Standbys()[0]
 	standby.StopAgent()
@@ -46,6 +47,7 @@ func TestNodeStopWaitsForARestartingAgent(t *testing.T) {
 }
 
 func TestNodeStopSaysWhatIsLeft(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
 	primary, standby := c.Node(c.AwaitHealthy().Primary), c.Standbys()[0]
 	if text := standby.MustRun("node", "stop"); !strings.Contains(text, "new commits are only on "+primary.Name) {

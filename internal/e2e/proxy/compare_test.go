@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -21,13 +19,12 @@ import (
 )
 
 // TestPooledEqualsDirect adds switchovers, failovers and pg_hba.conf to TestProxy's short comparison.
-// HOLDFAST_POOL_SEED chooses the first of its five seeds.
 func TestPooledEqualsDirect(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, patient)
 	file := c.IssueProxy("web")
 	sharing, roomy := c.StartProxy(file, "--pool", "--pool-size", "2"), c.StartProxy(file, "--pool")
-	first, _ := strconv.ParseUint(os.Getenv("HOLDFAST_POOL_SEED"), 10, 64)
+	first := testenv.FirstSeed(t, 0)
 	for seed := first; seed < first+3; seed++ {
 		t.Run(fmt.Sprint("sharing ", seed), func(t *testing.T) { compareWithDirect(t, c, sharing, seed, 150, true) })
 	}

@@ -28,6 +28,7 @@ func lastingSettings(t *testing.T, conn *pgconn.PgConn) (values string) {
 }
 
 func TestPooledSessionsKeepTheirDefaults(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, pooled, direct := startPoolOfOne(t)
 	n := c.Nodes[0]
 	var sessions [][2]*pgconn.PgConn

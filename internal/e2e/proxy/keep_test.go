@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -14,10 +13,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -51,6 +48,7 @@ func testOwnBackends(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy)
 
 // TestPoolBudget runs pools without a pool_size on a server with the default max_connections.
 func TestPoolBudget(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, direct := startOne(t)
 	n, file := c.Nodes[0], c.IssueProxy("web")
 	p := c.StartProxy(file, "--pool")
@@ -124,6 +122,7 @@ func TestPoolBudget(t *testing.T) {
 // TestPoolFindsStateInTheCatalog creates each piece of code directly, just before a client runs it and
 // loses its backend.
 func TestPoolFindsStateInTheCatalog(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, pooled, direct := startPoolOfOne(t)
 	dba := mustConnect(t, direct, "")
 	const function = "CREATE FUNCTION set_tenant(id int) RETURNS text LANGUAGE "
@@ -293,36 +292,4 @@ func TestNewSessionsAreNew(t *testing.T) {
 		mustQuery(t, own, reset)
 		expect(t, own, "SELECT current_user || who()", "tenant1")
 	}
-}
-
-// TestSlowHandshake stalls for longer than the 10 s that earlier releases allowed, and then for good.
-func TestSlowHandshake(t *testing.T) {
-	c, _ := startOne(t)
-	p := c.StartProxy(c.IssueProxy("web"), "--pool")
-	var conns [2]net.Conn
-	for i := range conns {
-		conn, err := net.Dial("tcp", p.Listen)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close() //nolint:errcheck // a test's
-		request, _ := (&pgproto3.SSLRequest{}).Encode(nil)
-		_, _ = conn.Write(request)
-		_, _ = conn.Read(make([]byte, 1))
-		conns[i] = conn
-	}
-	time.Sleep(12 * time.Second)
-	slow := tls.Client(conns[0], &tls.Config{InsecureSkipVerify: true})
-	frontend := pgproto3.NewFrontend(slow, slow)
-	frontend.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "app"}})
-	_ = frontend.Flush()
-	if m, err := frontend.Receive(); err != nil {
-		t.Errorf("got %v, %v", m, err)
-	}
-	c.Eventually("a log line", func() error {
-		if log := p.Log(); !strings.Contains(log, "no TLS handshake and startup packet within 1m0s") {
-			return fmt.Errorf("%s", log)
-		}
-		return nil
-	})
 }

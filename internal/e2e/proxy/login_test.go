@@ -40,6 +40,7 @@ func lastErrors(conn *pgconn.PgConn) (codes string) {
 }
 
 func TestPooledLoginsEqualDirect(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, direct := startOne(t)
 	n, p := c.Nodes[0], c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2")
 	t.Run("default role", func(t *testing.T) {
@@ -147,6 +148,7 @@ func awaitStatus(c *clustertest.Cluster, want string) (out string) {
 
 // TestHealthBeforeAClientFails makes new clients or their writes impossible, and sends none.
 func TestHealthBeforeAClientFails(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, direct := startOne(t)
 	n, file, unpooled, dir := c.Nodes[0], c.IssueProxy("web"), c.Address(), t.TempDir()
 	renew := func(life time.Duration) (expiry time.Time) {

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 type messages = []pgproto3.FrontendMessage
@@ -62,6 +63,7 @@ func converse(t *testing.T, address string, writes ...write) (answers string) {
 }
 
 func TestPooledPipelines(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c, pooled, direct := startPoolOfOne(t)
 	mustQuery(t, mustConnect(t, direct, ""), "CREATE TABLE copied (n int)")
 	sync, bad, closeS := messages{&pgproto3.Sync{}}, parse("", "selec"), messages{&pgproto3.Close{ObjectType: 'S', Name: "s"}}

@@ -24,7 +24,7 @@ import (
 // bear: there it has a second try.
 func (c *cluster) steady(d time.Duration) {
 	c.t.Helper()
-	beside := !long()
+	beside := !testenv.Soak()
 	standstill.Excused(c.t, 5, quorum.DefaultTimers().Lease/2, func() string {
 		for {
 			wrong := c.write1() // all logs end alike
@@ -111,12 +111,13 @@ func (c *cluster) write1() string {
 
 // TestSteadyState writes nothing to the log.
 func TestSteadyState(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newCluster(t, "local-nvme", nil)
 	c.steady(5 * time.Second)
 	c.ledger.check(t)
 }
 
-var busyFor = flag.Duration("busy-for", 0, "how long the processors are busy; 0: a few seconds, with HOLDFAST_LONG ten minutes")
+var busyFor = flag.Duration("busy-for", 0, "how long the processors are busy; 0: a few seconds, in a soak ten minutes")
 
 // TestBusyProcessors: more loops than processors are no reason for an election.
 func TestBusyProcessors(t *testing.T) {
@@ -138,7 +139,7 @@ func TestBusyProcessors(t *testing.T) {
 				// A flush that waits for a processor is slow as well: that the others are
 				// not widened holds on a machine with nothing else to do.
 				wide, slow := d > quorum.DefaultTimers().Heartbeat, s.name == "slow"
-				if slow && !wide || wide && !slow && long() {
+				if slow && !wide || wide && !slow && testenv.Soak() {
 					t.Errorf("%s runs with a heartbeat of %s", c.hosts[i].Name(), d)
 				}
 			}
@@ -148,11 +149,7 @@ func TestBusyProcessors(t *testing.T) {
 			defer func() {
 				t.Logf("some program waited for a processor in %.0f %% of the time", 100*float64(pressure(t)-stalled)/float64(time.Since(began)))
 			}()
-			d := s.short
-			if long() {
-				d = s.long
-			}
-			c.steady(cmp.Or(*busyFor, d))
+			c.steady(cmp.Or(*busyFor, testenv.Rounds(s.short, s.long)))
 			c.ledger.check(t)
 		})
 	}

@@ -30,8 +30,6 @@ var memberProgram = sync.OnceValues(func() (string, error) {
 	return testbin.BuildFor("github.com/holdfast-db/holdfast/internal/e2e/register/member")
 })
 
-func long() bool { return os.Getenv("HOLDFAST_LONG") != "" }
-
 // cluster is three members on three hosts, and those who use them.
 type cluster struct {
 	t       *testing.T

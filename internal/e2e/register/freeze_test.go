@@ -6,16 +6,15 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestFrozenLeader: one that was frozen while another took over confirms nothing
 // and claims no read when it wakes, neither of what was on its way nor of what
 // was asked meanwhile.
 func TestFrozenLeader(t *testing.T) {
-	rounds := 2
-	if long() {
-		rounds = 20
-	}
+	testenv.SkipUnlessLong(t)
+	rounds := testenv.Rounds(2, 20)
 	c := newCluster(t, "local-nvme", nil)
 	stop := c.use()
 	var took []time.Duration

@@ -1,14 +1,13 @@
 package register
 
 import (
-	"flag"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
-)
 
-var seed = flag.Uint64("seed", 0, "for who loses power and when; 0: drawn")
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
+)
 
 // quantile of sorted durations.
 func quantile(sorted []time.Duration, q float64) time.Duration {
@@ -26,12 +25,18 @@ func figures(t *testing.T, what string, took []time.Duration) (median time.Durat
 func upTo(rnd *rand.Rand, d time.Duration) time.Duration { return time.Duration(rnd.Int64N(int64(d))) }
 
 // TestLeaderLosesPower: silently, and another member leads and confirms a write.
-// The bound is for a machine that has nothing else to do.
 func TestLeaderLosesPower(t *testing.T) {
-	cuts, bound := 3, 3*time.Second
-	if long() {
-		cuts, bound = 30, 600*time.Millisecond
-	}
+	testenv.SkipUnlessLong(t)
+	cutLeader(t, testenv.Rounds(3, 30), 3*time.Second)
+}
+
+// TestElectionTime needs a machine that has nothing else to do.
+func TestElectionTime(t *testing.T) {
+	testenv.SkipUnlessBench(t)
+	cutLeader(t, 30, 600*time.Millisecond)
+}
+
+func cutLeader(t *testing.T, cuts int, bound time.Duration) {
 	c := newCluster(t, "local-nvme", nil)
 	stop := c.use()
 	rnd := rand.New(rand.NewPCG(4, 1))
@@ -57,15 +62,8 @@ func TestLeaderLosesPower(t *testing.T) {
 
 // TestNothingConfirmedIsLost: whoever loses power, and however many do.
 func TestNothingConfirmedIsLost(t *testing.T) {
-	rounds, drawn := 1, *seed
-	if long() {
-		rounds = 6
-	}
-	if drawn == 0 {
-		drawn = uint64(time.Now().UnixNano())
-	}
-	t.Logf("-seed %d", drawn)
-	rnd := rand.New(rand.NewPCG(drawn, 0))
+	testenv.SkipUnlessLong(t)
+	rounds, rnd := testenv.Rounds(1, 6), rand.New(rand.NewPCG(testenv.FirstSeed(t, 1), 0))
 	c := newCluster(t, "local-nvme", nil)
 	stop := c.use()
 	kinds := []struct {

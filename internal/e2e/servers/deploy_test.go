@@ -39,6 +39,7 @@ func initCluster(t *testing.T, servers []*sshtest.Server, flags ...string) strin
 }
 
 func TestDeployChecksAllHostsFirst(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	network := sshtest.New(t)
 	s := network.Servers(t, "", "a", "b", "c")
 	dir := initCluster(t, s)

@@ -59,6 +59,7 @@ func awaitDriver(t *testing.T, client *sshtest.Server) {
 }
 
 func TestLabPowerCommands(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	hosts, _ := labServers(t, true, "s1", "s2", "s3")
 	study, out := writeFile(t, `study: cuts
 setups: [{setup: holdfast}, {setup: pg-commit-off}]
@@ -77,6 +78,7 @@ experiments: [{experiment: power-off, repeat: 1, seconds: 3, after: 2, writers: 
 }
 
 func TestLabWithoutPowerControl(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	hosts, servers := labServers(t, false, "s1", "s2", "s3")
 	study, out := writeFile(t, `study: kills
 setups: [{setup: pg-any1}, {setup: patroni}]
@@ -94,6 +96,7 @@ experiments: [{experiment: power-off, repeat: 1, seconds: 3, after: 2, writers: 
 }
 
 func TestLabInterruptedDuringCut(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	hosts, servers := labServers(t, true, "s1")
 	study := writeFile(t, "study: cut\nsetups: [{setup: pg-single}]\nexperiments: [{experiment: power-off, seconds: 5, rate: 100}]\n")
 	process, wait := start(t, "lab", "run", study, "--place", hosts, "--out", t.TempDir()+"/run")

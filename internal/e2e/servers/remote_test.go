@@ -15,6 +15,7 @@ import (
 )
 
 func TestRemote(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	network, ctx := sshtest.New(t), t.Context()
 	s := network.Servers(t, "", "a", "b")[0]
 	host := func(target string, options ...string) remote.Host {
@@ -61,6 +62,7 @@ func TestRemote(t *testing.T) {
 }
 
 func TestTerminatedInstallRestoresPolicy(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := sshtest.New(t).Servers(t, "", "a")[0]
 	const apt = "#!/bin/sh\nif grep -q holdfast /usr/sbin/policy-rc.d; then kill $PPID; fi"
 	s.Shell(t, `cd /usr/local/sbin; echo "$1" >apt-get; chmod +x apt-get; echo 'exit 0' >/usr/sbin/policy-rc.d`, apt)

@@ -8,6 +8,7 @@ import (
 
 // TestSQLiteOverSSH runs the embedded writer, the copied programs and the bucket on ssh hosts.
 func TestSQLiteOverSSH(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	hosts, _ := labServers(t, true, "s1", "s2", "s3")
 	testenv.ToolsOnPath(t)
 	study, out := writeFile(t, `study: sqlite

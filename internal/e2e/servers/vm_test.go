@@ -2,25 +2,24 @@ package servers
 
 import (
 	"context"
-	"crypto/rand"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/qemu/vm"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/vmtest"
@@ -180,11 +179,8 @@ func startProxy(t *testing.T, fleet *vm.Fleet, m *vm.Machine, password string) {
 
 // load inserts rows through a deployment's DSN.
 type load struct {
+	*ledger.Load
 	config *pgx.ConnConfig
-	count  atomic.Int64
-	stop   func()
-	acked  []string // read after stop
-	gap    time.Duration
 }
 
 func startLoad(t *testing.T, fleet *vm.Fleet, d deployed) *load {
@@ -194,51 +190,27 @@ func startLoad(t *testing.T, fleet *vm.Fleet, d deployed) *load {
 	must(t, err)
 	clear(config.RuntimeParams) // libpq's keepalive options
 	config.DialFunc, config.ConnectTimeout = fleet.Dial, 15*time.Second
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	l := &load{config: config, stop: func() { cancel(); wg.Wait() }}
-	t.Cleanup(l.stop)
-	wg.Go(func() {
-		for last := (time.Time{}); ctx.Err() == nil; time.Sleep(time.Second) {
-			conn, err := pgx.ConnectConfig(ctx, config)
-			if err != nil {
-				continue
-			}
-			for _, err = conn.Exec(ctx, "CREATE TABLE IF NOT EXISTS t (id text)"); err == nil; time.Sleep(250 * time.Millisecond) {
-				id := rand.Text()
-				if _, err = conn.Exec(ctx, "INSERT INTO t VALUES ($1)", id); err != nil {
-					break
-				}
-				if l.count.Add(1) > 1 {
-					l.gap = max(l.gap, time.Since(last))
-				}
-				l.acked, last = append(l.acked, id), time.Now()
-			}
-			_ = conn.Close(ctx)
-		}
-	})
-	return l
+	client := ledger.Client{Servers: []*pgconn.Config{config.Config.Copy()}, Pause: 250 * time.Millisecond,
+		Write: "CREATE TABLE IF NOT EXISTS t (id bigint); INSERT INTO t VALUES (%d)"}
+	return &load{ledger.Start(t, client), config}
 }
 
 func (l *load) awaitWrites(t *testing.T) {
 	t.Helper()
-	want := l.count.Load() + 10
-	eventually(t, "writes", func(context.Context) bool { return l.count.Load() >= want })
+	now := time.Now()
+	eventually(t, "writes", func(context.Context) bool { return l.Wrote(10, now) == nil })
 }
 
 func (l *load) verify(t *testing.T) {
 	t.Helper()
-	l.stop()
+	l.Stop()
 	l.config.ConnectTimeout = time.Minute
 	conn, err := pgx.ConnectConfig(t.Context(), l.config)
 	must(t, err)
 	defer func() { _ = conn.Close(t.Context()) }()
-	var found int
-	must(t, conn.QueryRow(t.Context(), "SELECT count(*) FROM t WHERE id = ANY($1)", l.acked).Scan(&found))
-	t.Logf("%d of %d acknowledged writes found; longest gap %v", found, len(l.acked), l.gap)
-	if found != len(l.acked) {
-		t.Fail()
-	}
+	var ids []string
+	must(t, conn.QueryRow(t.Context(), "SELECT array_agg(id::text) FROM t").Scan(&ids))
+	l.Acks().Require(t, ids)
 }
 
 // TestVMSysrq resets a guest's kernel: flushed data stays, the page cache goes, and a peer hears nothing until power-on.

@@ -75,6 +75,7 @@ func healthURL(t *testing.T) (flag string, up *atomic.Bool) {
 }
 
 func TestPrimaryIsGreenOnlyOnceTheApplicationAnswers(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host()
 	flag, up := healthURL(t)
 	a.run(1, "needs --exec", "replicate", a.db, a.url, flag)
@@ -83,13 +84,11 @@ func TestPrimaryIsGreenOnlyOnceTheApplicationAnswers(t *testing.T) {
 	a.run(3, "has not answered", "status", a.url)
 	up.Store(true)
 	a.healthy().answers("/primary", 200, "")
-	if testenv.Long() {
-		a.run(0, "Healthy", "status", a.url)
-		up.Store(false)
-		a.answers("/health", 503, "application_failing").awaitStatus("503 Service Unavailable")
-		up.Store(true)
-		a.healthy()
-	}
+	a.run(0, "Healthy", "status", a.url)
+	up.Store(false)
+	a.answers("/health", 503, "application_failing").awaitStatus("503 Service Unavailable")
+	up.Store(true)
+	a.healthy()
 }
 
 // The new application runs a migration, which fails long after its start.

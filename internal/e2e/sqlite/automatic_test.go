@@ -136,11 +136,11 @@ var failures = map[string]func(h *host) (undo func()){
 func TestAutomaticFailover(t *testing.T) {
 	for name, rounds := range map[string]int{"power cut": 20, "partition": 10, "frozen holdfast": 3} {
 		t.Run(name, func(t *testing.T) {
-			size := 3
-			if !testenv.Long() {
-				if rounds, size = 1, 2; name != "partition" {
-					testenv.SkipUnlessLong(t)
-				}
+			size, rounds := 3, testenv.Rounds(1, rounds)
+			if name != "partition" {
+				testenv.SkipUnlessLong(t)
+			} else if !testenv.Soak() {
+				size = 2
 			}
 			g := onS3(t, s3test.Start).group(size)
 			var gaps []time.Duration

@@ -4,10 +4,13 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // The job frees the write lock only for an instant between two transactions.
 func TestDeployBesideABatchJob(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	deployBesideAWriter(t, func(a *host, _ <-chan struct{}) func() []string {
 		console, done := a.console(), make(chan []string, 1)
 		batch := func(value string) error {

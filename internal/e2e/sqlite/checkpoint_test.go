@@ -62,6 +62,7 @@ func deployBesideACheckpoint(t *testing.T, beforeStop, onCatalog func(*host)) {
 
 // Litestream ends a checkpoint with a commit of its own, which must not look like a lost one.
 func TestCheckpointWithTheLastUpload(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	deployBesideACheckpoint(t, func(a *host) {
 		a.makeCheckpointDue()
 		pid, err := strconv.Atoi(regexp.MustCompile(`file=app.db .*litestream_pid=(\d+)`).FindStringSubmatch(a.output())[1])
@@ -72,6 +73,7 @@ func TestCheckpointWithTheLastUpload(t *testing.T) {
 }
 
 func TestCheckpointDueAfterTheLastUpload(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	deployBesideACheckpoint(t, func(*host) {}, func(a *host) {
 		a.makeCheckpointDue()
 		time.Sleep(7 * time.Second) // an idle Litestream is asked to checkpoint every 5 s

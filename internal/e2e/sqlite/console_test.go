@@ -50,11 +50,9 @@ func (c console) sees(value string) {
 }
 
 func TestDeployWithAnOpenConsole(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
-			if layout != "file" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onDirectory(t).fleet(files...)
 			hosts := f.start(2)
 			a, b := hosts[0], hosts[1]
@@ -113,6 +111,7 @@ func deployBesideAWriter(t *testing.T, outside func(a *host, uploading <-chan st
 }
 
 func TestDeployBesideAConsoleThatKeepsWriting(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	deployBesideAWriter(t, func(a *host, _ <-chan struct{}) func() []string {
 		console, done := a.console(), make(chan []string, 1)
 		go func() {
@@ -128,6 +127,7 @@ func TestDeployBesideAConsoleThatKeepsWriting(t *testing.T) {
 }
 
 func TestCronJobDuringTheLastUpload(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	deployBesideAWriter(t, func(a *host, uploading <-chan struct{}) func() []string {
 		job := exec.CommandContext(a.Context(), testenv.Program(a, "sqlite3"), "-cmd", ".timeout 5000", a.db, "INSERT INTO t (value) VALUES ('cron')")
 		done := make(chan error, 1)

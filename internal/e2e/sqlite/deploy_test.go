@@ -33,6 +33,7 @@ func TestPlannedHandoverWaitsForAReader(t *testing.T) {
 }
 
 func TestFailedHandoverIsRolledBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	// A claim that is withdrawn before the primary has seen it leaves nothing to resume.
 	awaitingAnswer := func(a, b *host, f func()) {
 		b.filter(func(r *http.Request) bool {
@@ -67,9 +68,6 @@ func TestFailedHandoverIsRolledBack(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "the application fails" {
-				testenv.SkipUnlessLong(t)
-			}
 			s := onS3(t, s3test.Start)
 			a, b := s.host(), s.host()
 			a.replicate(a.writer()).healthy()
@@ -86,6 +84,7 @@ func TestFailedHandoverIsRolledBack(t *testing.T) {
 }
 
 func TestHandoverToAMissingProgramIsRefused(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().replicate("--exec", "sleep 100").healthy()
 	b := s.host().follow("--exec", "./no-such-server --port 80").healthy()
@@ -114,6 +113,7 @@ func TestRestartOverlapsWithShutdown(t *testing.T) {
 
 // An init system may send SIGTERM to every process at once.
 func TestStopAfterLitestreamHasEnded(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate("--interval", "1h").healthy()
 	a.signalLitestream(syscall.SIGKILL)
@@ -145,6 +145,7 @@ func TestReaderAfterARollback(t *testing.T) {
 }
 
 func TestDatabaseOfAnotherSQLiteVersion(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	if _, err := exec.LookPath("sqlite3"); err != nil {
 		t.Skip("sqlite3 is missing: run `make deps-test`")
 	}

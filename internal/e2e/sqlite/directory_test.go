@@ -172,6 +172,7 @@ func TestRemovedDatabaseLeavesTheApplicationAlone(t *testing.T) {
 }
 
 func TestReplicaOfLitestreamsDirectoryMode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host().insert("a")
 	level := filepath.Join(a.dir, "app.db/ltx/0")
 	a.check(os.MkdirAll(level, 0o700))

@@ -53,6 +53,7 @@ func flipByte(path string) error {
 }
 
 func TestDamageIsReportedAndRepaired(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	truncate := func(path string) error { return os.Truncate(path, 2000) }
 	for name, c := range map[string]struct {
 		level, bytes int
@@ -67,9 +68,6 @@ func TestDamageIsReportedAndRepaired(t *testing.T) {
 		"deleted epoch":            {9, 10, func(path string) error { return os.RemoveAll(filepath.Join(path, "../../..")) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "truncated snapshot" {
-				testenv.SkipUnlessLong(t)
-			}
 			s := onDirectory(t)
 			a := s.host().exec(fmt.Sprintf("CREATE TABLE big AS SELECT randomblob(%d)", c.bytes)).insert("a").replicate().healthy()
 			b := s.host().follow()
@@ -96,6 +94,7 @@ func TestDamageIsReportedAndRepaired(t *testing.T) {
 }
 
 func TestRestoreWorksAroundADamagedFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	snapshot := a.file(9)
@@ -121,6 +120,7 @@ func TestDamagedEpochRecordIsReplaced(t *testing.T) {
 }
 
 func TestCorruptDatabaseIsNotHealthy(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a")
 	f, err := os.OpenFile(a.db, os.O_WRONLY, 0)
@@ -133,6 +133,7 @@ func TestCorruptDatabaseIsNotHealthy(t *testing.T) {
 }
 
 func TestStandbyIsPromotedDespiteLostFiles(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	b := s.host().follow()
@@ -268,7 +269,7 @@ func (m *meter) dollarsPerMonth(d time.Duration) float64 {
 }
 
 func TestRequestCost(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	for name, c := range map[string]struct {
 		command, interval string
 		busy              bool
@@ -307,6 +308,7 @@ func TestRequestCost(t *testing.T) {
 
 // Backblaze B2 may keep the older of two writes to a key within a second.
 func TestWritesToOneKeyAreSpaced(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
 	a, b := s.host().insert("a"), s.host()
 	var mu sync.Mutex

@@ -13,6 +13,7 @@ import (
 )
 
 func TestCaseLitestream1515StandbyAtGap(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a, b := s.host().insert("a"), s.host()
 	a.once(0, "")
@@ -83,8 +84,15 @@ func TestDamagedIncrementNeverReachesTheStandby(t *testing.T) {
 }
 
 // The database grows, shrinks and changes its schema under one open reader.
-func TestReadersSeeWholeTransactions(t *testing.T)          { readersSeeWholeTransactions(t, false) }
-func TestReadersSeeWholeTransactionsInWALMode(t *testing.T) { readersSeeWholeTransactions(t, true) }
+func TestReadersSeeWholeTransactions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	readersSeeWholeTransactions(t, false)
+}
+
+func TestReadersSeeWholeTransactionsInWALMode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	readersSeeWholeTransactions(t, true)
+}
 
 func readersSeeWholeTransactions(t *testing.T, wal bool) {
 	testenv.SkipUnlessLong(t)
@@ -121,6 +129,7 @@ func readersSeeWholeTransactions(t *testing.T, wal bool) {
 
 // Rails sets the journal mode on each connection, also in a console that only reads.
 func TestConsoleOnAStandby(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	b := s.host().follow().healthy()

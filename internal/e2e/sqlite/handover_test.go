@@ -89,12 +89,10 @@ func ballastMB() int {
 }
 
 func TestDeployUploadsLittle(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	megabytes := ballastMB()
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
-			if layout != "file" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onS3(t, s3test.Start).fleet(files...)
 			hosts := f.startLarge(2, megabytes)
 			a, b := hosts[0], hosts[1]

@@ -54,11 +54,9 @@ func (h *host) undisturbed() {
 }
 
 func TestSingleHostRidesOutAStall(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	a, length := f.launch(f.add()).healthy(), failover.MinLease+2*time.Second
-	if testenv.Long() {
-		length = time.Minute
-	}
+	a, length := f.launch(f.add()).healthy(), testenv.Rounds(failover.MinLease+2*time.Second, time.Minute)
 	f.store.Stall(length)
 	f.commit()
 	commits := f.commits()
@@ -99,6 +97,7 @@ func TestReplacementWaitsForTheLongLease(t *testing.T) {
 }
 
 func TestStallPausesTheApplication(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	r := f.notifying("")
 	f.command = func(h *host) string { return "setsid sleep 1000 & echo $! > \"$HOME/worker\"; " + f.application(h) }
@@ -127,9 +126,7 @@ func TestStallPausesTheApplication(t *testing.T) {
 		t.Error("the application did not go on")
 	}
 	r.hears("event application_interrupted")
-	if testenv.Long() {
-		r.heardOnly("event application_interrupted")
-	}
+	r.heardOnly("event application_interrupted")
 }
 
 // The standby is frozen too, so that nobody takes over.
@@ -163,11 +160,9 @@ func (f *fleet) age(s replica.Status) {
 
 // Our own listings skip the old versions. Litestream's cannot, so the primary moves to a new epoch.
 func TestDayOldBucket(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(name, func(t *testing.T) {
-			if name != "file" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onS3(t, s3test.Start).fleet(files...)
 			hosts := f.startLarge(2, 2)
 			a, b := hosts[0], hosts[1]
@@ -266,6 +261,7 @@ func TestFailoverOnCeph(t *testing.T) {
 }
 
 func TestEmptiedPrefixWithVersions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.StartVersioned)
 	s.host().insert("a").once(0, "complete=true")
 	r, err := replica.Open(t.Context(), s.s3.Options("app"))
@@ -281,6 +277,7 @@ func TestEmptiedPrefixWithVersions(t *testing.T) {
 }
 
 func TestReload(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...)
 	f.command = func(h *host) string { return `test -e "$HOME/bad" && exit 7; exec ` + f.application(h) }
 	hosts := f.start(2)

@@ -59,6 +59,7 @@ const (
 // A connection that has run no query holds no lock, so holdfast cannot see it. If its file were
 // replaced, SQLite would combine the old file's pages with the WAL of the new one.
 func TestIdleConnection(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, c := range map[string]struct {
 		files   []string
 		idle    func(f *fleet, a, b *host) (standby *host, first, second shell)
@@ -70,9 +71,6 @@ func TestIdleConnection(t *testing.T) {
 		"modified standby":      {fourFiles[:1], idleOnAModifiedStandby, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "deploy" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onDirectory(t).fleet(c.files...)
 			f.command = func(*host) string { return "sleep 600" }
 			a, b := f.add().insert("a"), f.add()

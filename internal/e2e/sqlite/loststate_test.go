@@ -12,6 +12,7 @@ import (
 
 // A deploy tool may delete the state while holdfast runs or stops, and in any order.
 func TestDirectoryOutlivesItsState(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, remove := range map[string]func(f *fleet, a *host, state string){
 		"while it is stopped": func(f *fleet, a *host, state string) {
 			a.kill()
@@ -40,9 +41,6 @@ func TestDirectoryOutlivesItsState(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "just before a restart" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onDirectory(t).fleet(fourFiles[:2]...)
 			f.flags = []string{"--interval", "3s"} // so that the bucket lacks some commits
 			a := f.launch(f.add()).healthy()

@@ -98,6 +98,7 @@ func TestCaseLitestream1197LocalFilesStayBounded(t *testing.T) {
 }
 
 func TestMetricsAndAlertRules(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	a := onDirectory(t).host().replicate().healthy()
 	a.run(0, "Healthy", "status", a.url)
 	_, metrics := a.get("/metrics")

@@ -138,6 +138,7 @@ func (f *fleet) notifying(more string) *receiver {
 }
 
 func TestNotifications(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db")
 	written := filepath.Join(t.TempDir(), "messages")
 	r := f.notifying(fmt.Sprintf("  command: [/usr/bin/tee, -a, %q]\n", written))
@@ -396,6 +397,7 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 
 // The dead primary's record is still recent, and must not give it the first turn.
 func TestHostThatStopsAfterAFailoverTellsOfIt(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	_, r, b := lossyFailover(t, false)
 	time.Sleep(pulse.Next(time.Now(), notify.Interval) - time.Second) // a stop now misses that observation
 	b.stop()
@@ -403,6 +405,7 @@ func TestHostThatStopsAfterAFailoverTellsOfIt(t *testing.T) {
 }
 
 func TestHostThatIsKilledAfterAFailoverTellsOfItLater(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f, r, b := lossyFailover(t, true)
 	b.logged("cannot deliver a notification")
 	b.kill()

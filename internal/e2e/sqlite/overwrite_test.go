@@ -87,6 +87,7 @@ func (a checkpointed) resumed() {
 
 // Without --exec, the application may start first.
 func TestRestartBesideANewConnection(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.stop()
 		restart := func(statements string) {
@@ -106,6 +107,7 @@ func TestRestartBesideANewConnection(t *testing.T) {
 }
 
 func TestRestartAfterAnOverwrite(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.copyFiles(a.backup, a.db)
 		a.answers("/health", 503, "overwritten")
@@ -136,6 +138,7 @@ func TestNoSnapshotOfAnOverwrittenFile(t *testing.T) {
 }
 
 func TestBackupBesideANewerWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.kill()
 		a.copyFiles(a.backup, a.db)
@@ -189,6 +192,7 @@ func TestBackupFromAnEarlierEpoch(t *testing.T) {
 
 // Plain SQLite leaves no WAL after its last connection, so people swap the file by itself.
 func TestEditedCopyAfterACleanStop(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.stop()
 		for _, edit := range []struct{ statements, rows string }{

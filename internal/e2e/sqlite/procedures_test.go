@@ -37,6 +37,7 @@ func (s *site) moveAway(paths ...string) {
 }
 
 func TestOfflineMigration(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, start := range map[string]func(f *fleet, primary, standby *host){
 		"as written": func(f *fleet, primary, standby *host) {
 			f.launch(primary).healthy()
@@ -99,6 +100,7 @@ func TestMigrationThatMissesTheTakeoverIsKept(t *testing.T) {
 }
 
 func TestRollTheDatabaseBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a, b := hosts[0], hosts[1]

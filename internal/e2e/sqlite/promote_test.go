@@ -39,6 +39,7 @@ func (h *host) hasAllOf(old *host) {
 }
 
 func TestPlannedHandoverAndBack(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
 	a, b := s.pair()
 	b.answers("/primary", 503, "standby")
@@ -63,10 +64,8 @@ func TestPlannedHandoverAndBack(t *testing.T) {
 // The old primary comes back after a crash, a network partition, or a freeze
 // during which its Litestream and its application keep running.
 func TestCaseLitestream224OldPrimaryReturns(t *testing.T) {
-	s, rounds := onS3(t, s3test.Start), 1
-	if testenv.Long() {
-		rounds = 20
-	}
+	testenv.SkipUnlessLong(t)
+	s, rounds := onS3(t, s3test.Start), testenv.Rounds(1, 20)
 	old, next := s.pair()
 	for round := range rounds {
 		safe := old.writes()
@@ -213,6 +212,7 @@ func TestFailedPlannedHandoverLosesNothing(t *testing.T) {
 }
 
 func TestHandoverWithAConnectionOutsideExec(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, mode := range []string{"rw", "ro"} {
 		t.Run(mode, func(t *testing.T) {
 			s := onDirectory(t)
@@ -234,6 +234,7 @@ func TestHandoverWithAConnectionOutsideExec(t *testing.T) {
 }
 
 func TestPromoteStoppedAndDamagedStandby(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	s.host().insert("precious").once(0, "")
 	b := s.host().follow()
@@ -248,6 +249,7 @@ func TestPromoteStoppedAndDamagedStandby(t *testing.T) {
 }
 
 func TestRestoreAcrossEpochsAndRetention(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	now := func() string { return "--to-time=" + time.Now().Format(time.RFC3339Nano) }
 	tooEarly, a, b := now(), s.host(), s.host()
@@ -263,10 +265,8 @@ func TestRestoreAcrossEpochsAndRetention(t *testing.T) {
 	c.once(4, "superseded")
 	c.once(0, "", "--force")
 	s.restored(second).has("a mistake ")
-	if testenv.Long() {
-		c.replicate("--retention", "1s")
-		s.await("the deletion of old epochs", func() bool { return c.status().Epochs == 1 })
-		a.once(4, "superseded")
-	}
+	c.replicate("--retention", "1s")
+	s.await("the deletion of old epochs", func() bool { return c.status().Epochs == 1 })
+	a.once(4, "superseded")
 	s.restored().has("a ")
 }

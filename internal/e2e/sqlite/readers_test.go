@@ -58,6 +58,7 @@ func (h *host) hasStandbyFiles() {
 }
 
 func TestStandbyKeepsItsJournalMode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	b := s.host().follow().healthy()
@@ -78,6 +79,7 @@ func TestStandbyKeepsItsJournalMode(t *testing.T) {
 
 // The reader may write neither to the files nor to their directory.
 func TestReaderWithoutWriteAccess(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	requireRoot(t)
 	withEachFleet(t, func(f *fleet) {
 		f.command = func(*host) string { return "exec sleep 1000" }

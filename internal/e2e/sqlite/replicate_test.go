@@ -56,6 +56,7 @@ func TestBadInput(t *testing.T) {
 }
 
 func TestS3Access(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
 	a := s.host().insert("a")
 	a.env = append(a.env, "AWS_SECRET_ACCESS_KEY=wrong")
@@ -94,6 +95,7 @@ func TestLockedDatabase(t *testing.T) {
 }
 
 func TestBusyApplicationDoesNotDelayTheFirstSnapshot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	if _, err := exec.LookPath("sqlite3"); err != nil {
 		t.Skip("sqlite3 is missing: run `make deps-test`")
 	}
@@ -142,6 +144,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestStaleFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a")
 	a.once(0, "")
@@ -167,6 +170,7 @@ func TestStaleFile(t *testing.T) {
 
 // Without a clean stop, a recent backup has the revision of the primary's file.
 func TestRecentBackupAfterACrash(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, command := range []string{".backup", "VACUUM INTO", "restore"} {
 		t.Run(command, func(t *testing.T) {
 			s := onDirectory(t)
@@ -197,6 +201,7 @@ func TestRecentBackupAfterACrash(t *testing.T) {
 
 // A primary that began as a restored file is no backup, even if it has never grown.
 func TestCrashOfARestoredPrimary(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	s.host().insert("a").exec("PRAGMA user_version=-7").once(0, "complete=true")
 	b := s.restored().replicate().healthy()
@@ -208,9 +213,9 @@ func TestCrashOfARestoredPrimary(t *testing.T) {
 
 // A copy can also be newer than the replica, so `run` must not replace it by itself.
 func TestVacuumedCopyAfterACrashIsKept(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, layout := range []string{"file", "directory"} {
 		t.Run(layout, func(t *testing.T) {
-			testenv.SkipUnlessLong(t)
 			s := onDirectory(t)
 			a := s.host().insert("a")
 			path, restored := a.db, s.restored
@@ -246,6 +251,7 @@ func TestRecentRestoreInADirectoryAfterACrash(t *testing.T) {
 }
 
 func TestMigrationDropsUnknownTables(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	const drop = "BEGIN IMMEDIATE; DROP TABLE _holdfast; DROP TABLE _litestream_seq; DROP TABLE _litestream_lock; COMMIT"
 	a := onDirectory(t).host().insert("a").replicate().healthy()
 	a.exec(drop).logged("recreated replication tables")
@@ -258,6 +264,7 @@ func TestMigrationDropsUnknownTables(t *testing.T) {
 
 // Litestream keeps uploading increments to a prefix that was emptied or unmounted.
 func TestStopAfterTheBucketWasEmptied(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	s.check(os.Rename(s.dir, s.dir+".gone"))
@@ -323,6 +330,7 @@ func TestCrashesKeepUnreplicatedCommits(t *testing.T) {
 }
 
 func TestFormatVersion1CanBeTakenOver(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	s.copyFiles("../../sqlite/replica/testdata/v1", s.dir)
 	a := s.restored()
@@ -331,12 +339,12 @@ func TestFormatVersion1CanBeTakenOver(t *testing.T) {
 }
 
 func TestPlainLitestream(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, store := range []string{"directory", "s3"} {
 		t.Run(store, func(t *testing.T) {
 			var s *site
 			query := ""
 			if store == "s3" {
-				testenv.SkipUnlessLong(t)
 				s = onS3(t, s3test.Start)
 				query = fmt.Sprintf("?endpoint=%s&region=%s", s.s3.Endpoint, s3test.Region)
 			} else {

@@ -18,6 +18,7 @@ func withEachFleet(t *testing.T, test func(f *fleet)) {
 }
 
 func TestOnlyAChangedFileIsKeptAfterAHandover(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a, b := hosts[0], hosts[1]
@@ -42,6 +43,7 @@ func TestOnlyAChangedFileIsKeptAfterAHandover(t *testing.T) {
 }
 
 func TestReaderOfAStoppedPrimaryLeavesNoKeptFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a := hosts[0]
@@ -61,6 +63,7 @@ func TestReaderOfAStoppedPrimaryLeavesNoKeptFile(t *testing.T) {
 }
 
 func TestBackupThatIsSetAsideIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, migration := range map[string]string{"same epoch": "SELECT 1", "earlier epoch": "CREATE TABLE migrated (x)"} {
 		t.Run(name, func(t *testing.T) {
 			withEachFleet(t, func(f *fleet) {

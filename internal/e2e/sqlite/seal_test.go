@@ -47,6 +47,7 @@ func (s *site) firstEpochEnded(want stopReport) {
 }
 
 func TestStopSealsUnlessNoStandbyCanTakeOver(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, c := range map[string]struct {
 		standby func(b *host)
 		sealed  bool
@@ -57,9 +58,6 @@ func TestStopSealsUnlessNoStandbyCanTakeOver(t *testing.T) {
 		"killed standby":  {func(b *host) { b.follow().healthy().kill() }, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name != "running standby" {
-				testenv.SkipUnlessLong(t)
-			}
 			s := onDirectory(t)
 			a, b := s.host().insert("a").replicate(idleApplication).healthy(), s.host()
 			c.standby(b)
@@ -96,9 +94,9 @@ func TestStopSealsIfItCannotReadTheReports(t *testing.T) {
 }
 
 func TestSealNeverReachesTheBucket(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for _, megabytes := range []int{0, 2} { // a new epoch begins with a snapshot, or with a base
 		t.Run(fmt.Sprint(megabytes, " MB"), func(t *testing.T) {
-			testenv.SkipUnlessLong(t)
 			for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 				t.Run(layout, func(t *testing.T) { sealNeverReachesTheBucket(onS3(t, s3test.Start).fleet(files...), megabytes) })
 			}
@@ -239,6 +237,7 @@ func TestLostLeaseSeals(t *testing.T) {
 }
 
 func TestOpenWriteTransactionFailsAHandover(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a, b := hosts[0], hosts[1]
@@ -264,6 +263,7 @@ func TestOpenWriteTransactionFailsAHandover(t *testing.T) {
 }
 
 func TestCommitOfATransactionThatOutlastsADeployIsKept(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	withEachFleet(t, func(f *fleet) {
 		hosts := f.start(2)
 		a, b := hosts[0], hosts[1]
@@ -293,9 +293,9 @@ func TestCommitOfATransactionThatOutlastsADeployIsKept(t *testing.T) {
 
 // A connection that has read the seal would stay read-only, and holdfast cannot restart this application.
 func TestRestartWithoutExecKeepsTheApplicationWriting(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
-			testenv.SkipUnlessLong(t)
 			f := onDirectory(t).fleet(files...)
 			a, b := f.add().insert("a"), f.add()
 			start := func() *host { return a.start("replicate", f.path(a), f.url).healthy() }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -14,17 +13,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// eachSeed runs a long test with the seeds from 1 to last. HOLDFAST_SQLITE_HISTORIES=1-20 chooses others.
-func eachSeed(t *testing.T, last uint64, test func(t *testing.T, seed uint64)) {
+// eachSeed runs a long test with n seeds.
+func eachSeed(t *testing.T, n uint64, test func(t *testing.T, seed uint64)) {
 	testenv.SkipUnlessLong(t)
-	first, seeds := uint64(1), os.Getenv("HOLDFAST_SQLITE_HISTORIES")
-	if seeds != "" {
-		_, err := fmt.Sscanf(seeds, "%d-%d", &first, &last)
-		if err != nil {
-			t.Fatal("HOLDFAST_SQLITE_HISTORIES:", err)
-		}
-	}
-	for seed := first; seed <= last; seed++ {
+	first := testenv.FirstSeed(t, 1)
+	for seed := first; seed < first+n; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { test(t, seed) })
 	}
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -47,6 +46,7 @@ func (h *host) awaitEndOf(pid int) {
 
 // The worker has a session of its own, ignores SIGTERM, and its parent has exited.
 func TestEveryDescendantEnds(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, end := range map[string]func(h *host){
 		"holdfast is killed":  func(h *host) { h.kill() },
 		"its guard is killed": func(h *host) { h.check(syscall.Kill(h.guardPID(), syscall.SIGKILL)); h.exits(2, "guard process") },
@@ -57,9 +57,6 @@ func TestEveryDescendantEnds(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name == "holdfast is frozen" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onDirectory(t).fleet("app.db")
 			h := f.add()
 			h.automatic("--stop-timeout=200ms", "--fence-after=5s", "--exec", `(trap "" TERM; setsid `+f.application(h)+" &); sleep 1000")
@@ -257,23 +254,19 @@ func (f *fleet) longestGap(last commit) (gap time.Duration) {
 }
 
 func TestPromisesRideOutABucketOutage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	f.promises = true
-	hosts, length := f.start(2), failover.MinLease+time.Second
-	a, meanwhile := hosts[0], func() {}
-	if testenv.Long() { // the new host reaches the bucket, and finds the primary silent
-		length, meanwhile = 72*time.Second, func() { f.launch(f.add()) }
-	}
-	f.outage(length, meanwhile)
+	hosts := f.start(2)
+	a := hosts[0]
+	f.outage(72*time.Second, func() { f.launch(f.add()) }) // the new host reaches the bucket, and finds the primary silent
 	hosts[1].receives(f.commit().value)
 	if strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "failed commit") || !a.isPrimary() {
 		t.Fatal("the application was disturbed")
 	}
-	if testenv.Long() {
-		f.ready()
-		a.kill()
-		f.primary(a)
-	}
+	f.ready()
+	a.kill()
+	f.primary(a)
 }
 
 func TestHostWithAnotherTokenPromisesNothing(t *testing.T) {

@@ -39,6 +39,7 @@ func (h *host) syncAnswers(query, token string, code int, text string) {
 
 // With this interval, only a sync uploads anything.
 func TestSync(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
 	a, tokenFile := s.host().insert("a"), s.host().db
 	s.check(os.WriteFile(tokenFile, []byte("secret"), 0o600))
@@ -112,6 +113,7 @@ func TestSyncNeedsARestorableEpoch(t *testing.T) {
 }
 
 func TestSyncInADirectory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...)
 	f.flags = []string{"--interval", "1h"}
 	a := f.launch(f.add()).healthy()

@@ -31,11 +31,9 @@ var tools = []string{
 }
 
 func TestToolsWorkInTheApplicationsDirectory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
-			if layout == "file" {
-				testenv.SkipUnlessLong(t)
-			}
 			f := onDirectory(t).fleet(files...)
 			f.command = func(*host) string { return "exec sleep 1000" }
 			a := f.add().insert("a")
@@ -44,9 +42,6 @@ func TestToolsWorkInTheApplicationsDirectory(t *testing.T) {
 			// PocketBase backs its directory up like this. Litestream's own files come and go.
 			if err := zip.NewWriter(io.Discard).AddFS(os.DirFS(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				t.Error("zip:", err)
-			}
-			if !testenv.Long() {
-				return
 			}
 			testenv.Program(t, "python3")
 			testenv.Program(t, "sqlite3")

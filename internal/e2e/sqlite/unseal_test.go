@@ -29,6 +29,7 @@ func (h *host) unsealJSON(path string) map[string]bool {
 }
 
 func TestUnsealCopiesOfAStandby(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.host().insert("a").replicate().healthy()
 	b := s.host().follow().healthy()
@@ -105,6 +106,7 @@ func TestUnsealADirectory(t *testing.T) {
 
 // The application's user must be able to write afterwards, so root may leave no file of its own.
 func TestUnsealAsRoot(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	requireRoot(t)
 	s := onDirectory(t)
 	s.host().insert("a").once(0, "")

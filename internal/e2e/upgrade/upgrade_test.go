@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/ledger"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -123,7 +124,7 @@ func (c *fixture) checkLinkedAfterFailover(former *clustertest.Node) {
 	}
 }
 
-func lastBeforeLongestGap(acks []clustertest.Ack) (id int) {
+func lastBeforeLongestGap(acks ledger.Acks) (id int64) {
 	var longest time.Duration
 	for i := 1; i < len(acks); i++ {
 		if gap := acks[i].At.Sub(acks[i-1].At); gap > longest {

@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-db/holdfast/internal/lab/history"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // steady adds acked writes, one every step from from (inclusive) to to.
@@ -295,10 +296,7 @@ func TestSeries(t *testing.T) {
 // TestTenMillion is the size that the checker is made for: a history of ten
 // million writes, checked against what survived.
 func TestTenMillion(t *testing.T) {
-	n := 1_000_000
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		n = 10_000_000
-	}
+	n := testenv.Rounds(1_000_000, 10_000_000)
 	path := filepath.Join(t.TempDir(), "h")
 	w, err := history.Create(path, time.Now())
 	if err != nil {

@@ -19,6 +19,7 @@ import (
 // TestInBrowser shares one Chromium among its subtests. With HOLDFAST_SCREENSHOTS=DIR they leave
 // pictures there.
 func TestInBrowser(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	b := browsertest.Start(t)
 	run := func(name string, test func(*testing.T, *browsertest.Browser)) {
 		t.Run(name, func(t *testing.T) {

@@ -24,7 +24,7 @@ type blind struct {
 // TestBlind scores verdicts on causes that are picked at random. Each seven rounds hold every kind of cause once.
 // HOLDFAST_BLIND_SEED repeats a draw, and HOLDFAST_BLIND_ROUNDS sets its length.
 func TestBlind(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	number := func(name string, byDefault uint64) uint64 {
 		if n, err := strconv.ParseUint(os.Getenv(name), 10, 64); err == nil {
 			return n

@@ -16,7 +16,7 @@ import (
 // core, of the server's and of its own together. The figure is held against the
 // kernel's for the whole of another process that runs nothing else.
 func TestOwnCost(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	if os.Getenv(costEnv) != "" {
 		testenv.SkipNotApplicable(t, "this is the other process")
 	}

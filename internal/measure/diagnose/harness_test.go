@@ -329,6 +329,3 @@ func sampled(t testing.TB, o Options, samples int) Diagnosis {
 		}
 	}
 }
-
-// long says whether tests of more than 20 s are to run.
-func long() bool { return os.Getenv("HOLDFAST_LONG") != "" }

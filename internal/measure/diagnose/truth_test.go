@@ -13,12 +13,13 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestTruth injects one bottleneck at a time into a real Postgres on a
 // simulated disk: the verdict has to name it.
 func TestTruth(t *testing.T) {
-	if !long() { // the full table needs the CPUs to itself
+	if !testenv.Bench() { // the full table needs the CPUs to itself
 		t.Parallel()
 	}
 	stood := standstill.Watch(t)
@@ -26,7 +27,7 @@ func TestTruth(t *testing.T) {
 	s := newServer(t, pgtest.BinDir(t), d.mnt, "max_wal_size=8GB", "checkpoint_timeout=1h", "wal_level=logical", "autovacuum_naptime=1h",
 		"shared_buffers=24MB", "max_connections=60", "track_wal_io_timing=on")
 	scale := 1
-	if long() {
+	if testenv.Bench() {
 		scale = 8
 	}
 	s.pgbenchTables(scale)
@@ -36,7 +37,7 @@ func TestTruth(t *testing.T) {
 	named := 0
 	all := w.injections()
 	for _, in := range all {
-		if !long() && !slices.Contains(always, in.cause) {
+		if !testenv.Bench() && !slices.Contains(always, in.cause) {
 			continue
 		}
 		t.Run(strings.ReplaceAll(in.cause, " ", "-"), func(t *testing.T) {
@@ -70,7 +71,7 @@ func TestTruth(t *testing.T) {
 			named++
 		})
 	}
-	if long() {
+	if testenv.Bench() {
 		t.Logf("%d of %d named", named, len(all))
 	}
 }

@@ -14,7 +14,7 @@ import (
 // TestIdle says what looking costs at rest: the agent's processor time, and that
 // of the backend which answers.
 func TestIdle(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	_, p := startedPrimary(t)
 	p.setSSN(t, cluster.SSN{})
 	p.openDoor(t)

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/quorum/quorumtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // TestLeaderLostWhileOneCatchesUp: the follower whose turn is the second cannot
@@ -20,7 +21,7 @@ func TestLeaderLostWhileOneCatchesUp(t *testing.T) {
 	data := bytes.Repeat([]byte("much"), 2<<10)
 	var took []time.Duration
 	stood := standstill.Watch(t)
-	for round := 0; len(took) < repetitions(3, 5); round++ {
+	for round := 0; len(took) < testenv.Rounds(3, 5); round++ {
 		if round == 15 {
 			t.Fatalf("in %d rounds only %d times a follower was behind and heard the leader", round, len(took))
 		}

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/quorum/quorumtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -29,14 +30,6 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	goleak.VerifyTestMain(m)
-}
-
-// repetitions returns long if HOLDFAST_LONG is set.
-func repetitions(short, long int) int {
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		return long
-	}
-	return short
 }
 
 func TestRaft(t *testing.T) {
@@ -142,7 +135,7 @@ func steady(t *testing.T, c *quorumtest.Nodes) string {
 // old one fell silent.
 func TestLeaderLoss(t *testing.T) {
 	t.Parallel()
-	rounds := repetitions(3, 100)
+	rounds := testenv.Rounds(3, 100)
 	for _, profile := range []struct {
 		name   string
 		timers quorum.Timers

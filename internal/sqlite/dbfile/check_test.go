@@ -46,10 +46,7 @@ func TestCheckAgreesWithSQLite(t *testing.T) {
 	path := create(t, "PRAGMA page_size=512;"+variedSchema)
 	sound, err := os.ReadFile(path)
 	check(t, err)
-	random, rounds, found := rand.New(rand.NewPCG(1, 2)), 150, 0
-	if testenv.Long() {
-		rounds = 20000
-	}
+	random, rounds, found := rand.New(rand.NewPCG(testenv.FirstSeed(t, 1), 2)), testenv.Rounds(150, 20000), 0
 	for range rounds {
 		data, at := bytes.Clone(sound), random.IntN(len(sound))
 		if random.IntN(2) == 0 {

@@ -2,7 +2,6 @@ package fuse_test
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -13,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // postgres is a server of the test's own. Its socket and log are not on the disk under test.
@@ -133,7 +133,7 @@ func cutUnderLoad(t *testing.T, d *daemon, p *postgres, first int64, during time
 
 func TestPostgresLosesNothing(t *testing.T) {
 	all := []string{"lose-all"}
-	if os.Getenv("HOLDFAST_LONG") != "" {
+	if testenv.Long() {
 		all = append(all, "random-sectors", "torn-write", "operation-prefix", "posix/lose-all", "posix/random-sectors", "posix/torn-write")
 	}
 	for _, crash := range all {

@@ -71,7 +71,7 @@ func BenchmarkOverhead(b *testing.B) {
 // TestCutIsFast measures power cuts under load: from the request until nothing
 // can be written any more, and until the disk is back.
 func TestCutIsFast(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	testenv.SkipUnlessBench(t)
 	d := mount(t, "local-nvme", "lose-all")
 	p := newPostgres(t, d.mnt)
 	p.start()

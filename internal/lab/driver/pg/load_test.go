@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/driver"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 const token = "t0ken"
@@ -118,10 +119,7 @@ const findsWithin = 10 * time.Second
 // and counts what was acked, refused and unknown meanwhile. It kills the server under load and starts it again: what was
 // acked is there, and the checker finds nothing against it.
 func TestCaseGoTPCIssue139(t *testing.T) {
-	cycles := 1
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		cycles = 20
-	}
+	cycles := testenv.Rounds(1, 20)
 	for _, confirm := range []bool{false, true} {
 		t.Run(fmt.Sprintf("confirm=%v", confirm), func(t *testing.T) {
 			s := newServer(t, nil)

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
 	"github.com/holdfast-db/holdfast/internal/lab/place/placetest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -213,10 +214,7 @@ func TestManyCycles(t *testing.T) {
 	l := openLab(t)
 	began := time.Now()
 	hosts := acquire(t, l, "alpha", "beta", "gamma", "delta")
-	cycles := 4
-	if os.Getenv("HOLDFAST_LONG") != "" {
-		cycles = 100
-	}
+	cycles := testenv.Rounds(4, 100)
 	for _, h := range hosts {
 		t.Run(h.Name(), func(t *testing.T) {
 			t.Parallel()
