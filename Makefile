@@ -77,43 +77,58 @@ demo: deps-debian build ## compare three setups through a power cut (about 3 min
 override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28 schemas)
 export OPTIONAL
 
-test: deps-test build lint docs-check ## lint and the default suite (10 to 25 minutes on two cores)
+test: deps-test build lint-linux docs-check ## lint, unit tests, and a test of each operation that can lose data
 	@scripts/test
 
-.PHONY: race test-status deps-long
+.PHONY: race deps-long deps-vm deps-kubernetes test-vm test-kubernetes lint-linux
 race: deps-test build ## the default suite and the programs that it starts, under the race detector
 	@scripts/deps race
 	@scripts/test race
 
-test-all: ## every part that has not yet passed on this commit (hours), or PART="upgrade proxy"
+test-all: ## the release gate: each guarantee and feature once; some parts: PART="upgrade sqlite"
 	@scripts/test-all $(PART)
 
-test-status: ## list the parts of test-all, and which have passed on this commit
-	@scripts/test-all --status
+# The parts of test-all.
+part-test: lint test cross ;
+part-sim: sim ;
+part-race: race ;
+part-chart: deps-kubernetes build
+	@scripts/kubernetes/test chart
+part-systemd: deps-vm build
+	@scripts/test systemd
+part-%: deps-long build
+	@scripts/test $*
 
 deps-long: deps-test .tools/garage/bin/garage
 	@scripts/majors
+	@scripts/deps long
 	@scripts/deps drivers
 	@scripts/deps ceph
 
-.PHONY: test-vm
-test-vm: build .tools/nfpm-$(NFPM_VERSION) ## test DRBD, power cuts and systemd in QEMU virtual machines (needs root)
+deps-vm: .tools/nfpm-$(NFPM_VERSION)
 	@scripts/deps vm
-	@scripts/test vm
 
-.PHONY: test-kubernetes
-test-kubernetes: deps-test build ## start a Kubernetes cluster on this machine, test on it and remove it (needs root and micromamba)
+deps-kubernetes: deps-test
 	@scripts/deps kubernetes
 	@scripts/kubernetes/install
+
+test-vm: deps-vm build ## every test of DRBD, power cuts and systemd in QEMU virtual machines (needs root)
+	@scripts/test vm -run '^TestVM' $$(grep -rl --include='*_test.go' '^func TestVM' ./internal | xargs dirname | sort -u)
+
+test-kubernetes: deps-kubernetes build ## every test on a Kubernetes cluster that it starts on this machine (needs root and micromamba)
 	@scripts/kubernetes/test
-	@scripts/test release
+	@scripts/test long -run '^TestRelease$$' ./cmd/holdfast
 
 unit: ## only the tests that need neither root nor Postgres
 	go test -short ./...
 
-lint: .tools/golangci-lint-$(LINT_VERSION) ## gofmt, vet, staticcheck and more, for Linux and macOS, and shellcheck
+lint: lint-linux ## gofmt, vet, staticcheck and more, for Linux and macOS, and shellcheck
 	@scripts/deps lint
-	@scripts/lint $<
+	@scripts/lint .tools/golangci-lint-$(LINT_VERSION)
+
+lint-linux: .tools/golangci-lint-$(LINT_VERSION)
+	@echo "lint: Linux"
+	@$< run ./...
 
 .tools/golangci-lint-$(LINT_VERSION):
 	@echo "building golangci-lint $(LINT_VERSION) (once, some minutes)"
@@ -124,12 +139,11 @@ lint: .tools/golangci-lint-$(LINT_VERSION) ## gofmt, vet, staticcheck and more, 
 fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
-bench: build ## benchmark the simulated disk and the load client
-	HOLDFAST_BIN=$(CURDIR)/$(BIN) go test -timeout 10m -run '^$$' -bench BenchmarkSpeed -benchtime 15s ./internal/lab/driver/pg
-	go test -timeout 30m -run '^$$' -bench BenchmarkOverhead -benchtime 40x ./internal/lab/disk/fuse
+bench: deps-long build ## benchmarks and tests that measure, on an idle machine; some: BENCH=PATTERN BENCHTIME=3x
+	@HOLDFAST_BIN=$(CURDIR)/$(BIN) scripts/bench '$(BENCH)' $(BENCHTIME)
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
-	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations|TestShrink' -schedules 10000 -v
+	go test -tags mutations -count=1 -timeout 30m ./internal/cluster/sim -run 'TestSim|TestKept|TestMutations|TestShrink' -schedules 10000 -workers 2 -v
 
 MINUTES ?= 60
 history: deps-test build ## random histories of work, operations and faults for MINUTES (needs root); one again: HISTORY=SEED or STEPS='…'
@@ -150,8 +164,8 @@ soak-sim: ## a million simulated schedules (hours on two cores); in pieces: SEED
 	go test -count=1 -timeout 24h ./internal/cluster/sim -run TestSim -schedules $(SCHEDULES) -seed $(SEED) -workers 2 -v \
 	  -revision $(VERSION) $(if $(TALLY),-tally $(abspath $(TALLY)))
 
-soak: deps-test build ## the long runs: power-off, replication-modes, failover, soak (about three hours)
-	@scripts/soak
+soak: deps-long build ## new seeds, storms, fuzzing and rare variants in turn, for MINUTES
+	@scripts/soak $(MINUTES)
 
 clean: ## remove what builds and killed runs left
 	@if [ -x $(BIN) ]; then $(BIN) lab clean; fi

@@ -13,17 +13,23 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
+      fail-fast: false
       matrix:
-        target: [test, race, sim]
+        part: [test, sim, race, tours, cluster, backup, upgrade, sqlite, manual, lab, chart, systemd]
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true} # the newest patch release
+      - uses: mamba-org/setup-micromamba@v2
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - name: Test as root, which installs packages and makes network namespaces
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          sudo env "PATH=$PATH" GOTOOLCHAIN=local make ${{ matrix.target }}
+          sudo env "PATH=$PATH" GOTOOLCHAIN=local make test-all PART=${{ matrix.part }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: {name: "test-results-${{ matrix.part }}", path: .test-results, include-hidden-files: true}
 
   release:
     needs: test

@@ -1,4 +1,4 @@
-# Runs lint and the default suite. See docs/internals/testing.md.
+# Runs every pass of lint, and the default suite. See docs/internals/testing.md.
 name: test
 
 on:
@@ -25,7 +25,7 @@ jobs:
       - name: Test as root, which installs packages and makes network namespaces
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          sudo env "PATH=$PATH" GOTOOLCHAIN=local make test
+          sudo env "PATH=$PATH" GOTOOLCHAIN=local make lint test
       - if: failure()
         uses: actions/upload-artifact@v4
         with: {name: test-results, path: .test-results, include-hidden-files: true}

@@ -1,6 +1,7 @@
 // Command summary runs `go test` and counts what passed, failed and was skipped, by reason.
 //
 //	summary [FLAG...] -- GO TEST ARGUMENTS [-- GO TEST ARGUMENTS]...
+//	summary -part NAME [FLAG...] -- GO TEST FLAGS
 //
 // It exits with 1 if a test failed, or if one that the suite requires did not run.
 package main
@@ -11,6 +12,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -35,13 +37,23 @@ func main() {
 func run(ctx context.Context, args []string, out io.Writer) int {
 	flags := flag.NewFlagSet("summary", flag.ContinueOnError)
 	suite := flags.String("suite", "", "long, vm or kubernetes: no test of this suite may be skipped")
-	gate := flags.Bool("gate", false, "require the tests that guard data, and that no shared memory is left over")
+	guarded := flags.Bool("guards", false, "require the tests that guard data, and list shared memory that is left over")
+	partName := flags.String("part", "", "run and require the tests of this part of make test-all")
 	optional := flags.String("optional", "", "programs that may be missing and tests that may be skipped, separated by spaces; * for all")
-	excused := flags.String("excused", "", "append the optional names that were needed to this file")
 	races := flags.String("races", "", "fail if the race detector has written a report into this directory")
 	log := flags.String("log", os.DevNull, "save the events of go test -json in this file")
 	if flags.Parse(args) != nil {
 		return 2
+	}
+	p := policy{suite: testenv.Suite(*suite), optional: strings.FieldsFunc(*optional, func(c rune) bool { return c == ' ' || c == ',' })}
+	runs := splitRuns(flags.Args())
+	if *partName != "" {
+		chosen, known := parts[*partName]
+		if !known {
+			fmt.Fprintf(out, "there is no part %q; choose from: %s\n", *partName, strings.Join(slices.Sorted(maps.Keys(parts)), " "))
+			return 2
+		}
+		runs, p.guards = chosen.runs(flags.Args()), slices.Concat(chosen.guards, chosen.alone)
 	}
 	events, err := os.Create(*log)
 	if err != nil {
@@ -51,14 +63,13 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 	defer events.Close()
 
 	began, r := time.Now(), newResults(out)
-	for rest := flags.Args(); len(rest) > 0 && ctx.Err() == nil; {
-		end := slices.Index(append(rest, "--"), "--")
+	for _, args := range runs {
 		before := len(r.errors) + len(r.with(failed))
-		err := goTest(ctx, rest[:end], r, events)
-		if r.finish(); err != nil && len(r.errors)+len(r.with(failed)) == before {
+		err := goTest(ctx, args, r, events)
+		r.finish()
+		if err != nil && len(r.errors)+len(r.with(failed)) == before {
 			r.errors = append(r.errors, "go test: "+err.Error())
 		}
-		rest = rest[min(end+1, len(rest)):]
 	}
 	if ctx.Err() != nil {
 		fmt.Fprintln(out, "Interrupted: the suite has no result.")
@@ -68,23 +79,26 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 		r.errors = append(r.errors, printRaces(out, *races)...)
 	}
 
-	p := policy{suite: testenv.Suite(*suite), optional: strings.FieldsFunc(*optional, func(c rune) bool { return c == ' ' || c == ',' })}
-	if *gate {
-		p.guards = guards
+	if *guarded {
+		p.guards = dataGuards
 		for _, l := range leftovers(began) { // any Postgres on the machine may have left it, so the run does not fail
 			fmt.Fprintln(r.out, "WARNING:", l.describe(r))
 		}
 	}
 	v := p.judge(r)
-	if *excused != "" {
-		if err := appendLines(*excused, v.excused); err != nil {
-			v.problems = append(v.problems, err.Error())
-		}
-	}
 	if report(out, r, v, time.Since(began)); len(v.problems) > 0 {
 		return 1
 	}
 	return 0
+}
+
+// splitRuns splits arguments at each "--".
+func splitRuns(args []string) (runs [][]string) {
+	for len(args) > 0 {
+		end := slices.Index(append(slices.Clip(args), "--"), "--")
+		runs, args = append(runs, args[:end]), args[min(end+1, len(args)):]
+	}
+	return runs
 }
 
 func goTest(ctx context.Context, args []string, r *results, log io.Writer) error {
@@ -139,18 +153,4 @@ func printRaces(out io.Writer, dir string) (problems []string) {
 		problems = append(problems, fmt.Sprintf("the race detector reported races in %d processes", len(files)))
 	}
 	return problems
-}
-
-func appendLines(path string, lines []string) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	for _, line := range lines {
-		if _, err := fmt.Fprintln(f, line); err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -8,29 +8,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// guard names the tests of one way to lose data.
-type guard struct {
-	what  string
-	tests []string
-}
-
-// guards must pass in `make test`. Renaming one, or moving it to the long suite, fails the run.
-var guards = []guard{
-	{"failover", []string{"e2e/node.TestPrimaryLosesPower"}},
-	{"recovery", []string{"e2e/lifecycle.TestNoRecoveryBesideALivePrimary", "e2e/lifecycle.TestOldRecoveryIsRolledBack"}},
-	{"restore", []string{"e2e/history.TestFixedHistory", "archive.TestIncrementalBackups"}},
-	{"catch-up from the archive", []string{"e2e/backup.TestCatchUpFromArchive"}},
-	{"repair in place", []string{"node/instance/rebuild.TestRepair", "archive.TestIncrementalBackups/delta"}},
-	{"import under load", []string{"e2e/importdb.TestImport", "e2e/importdb.TestApplicationSeesNoChange"}},
-	{"major upgrade", []string{"e2e/upgrade.TestUpgradeThenFailOverAndRestore", "e2e/upgrade.TestPrimaryLost/installing"}},
-	{"pooled switchover under load", []string{"e2e/proxy.TestProxy/switchover"}},
-	{"pooled clients keep their backends", []string{"e2e/proxy.TestProxy/own_backends"}},
-	{"pooled clients share no session state", []string{"e2e/proxy.TestProxy/pool/isolation", "e2e/proxy.TestProxy/pool/equals_direct"}},
-	{"SQLite failover", []string{"e2e/sqlite.TestAutomaticFailover/partition", "e2e/sqlite.TestSecondFailure", "e2e/sqlite.TestDirectoryFailsOverTogether",
-		"e2e/sqlite.TestForeignWritersLoseNothing"}},
-	{"simulator mutations", []string{"cluster/sim.TestMutationSample"}},
-}
-
 // policy says which tests must run.
 type policy struct {
 	suite    testenv.Suite // empty for the default suite, where only the guards must run
@@ -60,11 +37,17 @@ func (p policy) judge(r *results) (v verdict) {
 	for _, g := range p.guards {
 		p.judgeGuard(g, r, &v)
 	}
-	if len(v.problems)+len(v.excused) == 0 && !slices.ContainsFunc(r.tests, (*test).ran) {
+	if len(v.problems)+len(v.excused) == 0 && !slices.ContainsFunc(r.tests, p.counts) {
 		v.problems = append(v.problems, "no test ran")
 	}
 	v.problems, v.excused = distinct(v.problems), distinct(v.excused)
 	return v
+}
+
+// counts reports whether a test shows that the run selected something. A turn of a soak may hold
+// only tests that it leaves to another suite.
+func (p policy) counts(t *test) bool {
+	return t.ran() || p.suite == testenv.LongSuite && t.kind == testenv.OtherSuite
 }
 
 func (p policy) requires(t *test) bool {
@@ -99,10 +82,13 @@ func (p policy) judgeGuard(g guard, r *results, v *verdict) {
 	for _, id := range g.tests {
 		t := r.find(id)
 		if t == nil {
-			v.problems, held = append(v.problems, fmt.Sprintf("%s guards data (%s), and did not run", id, g.what)), false
+			v.problems, held = append(v.problems, fmt.Sprintf("%s (%s) did not run", id, g.what)), false
 			continue
 		}
 		for _, skip := range t.skips() {
+			if skip.kind == testenv.NotApplicable && t.ran() {
+				continue
+			}
 			p.judgeSkip(skip, v)
 			reasons = append(reasons, skip.message())
 		}

@@ -46,7 +46,7 @@ func report(out io.Writer, r *results, v verdict, took time.Duration) {
 	fmt.Fprintln(out)
 	printSkips(out, r.with(skipped))
 	if len(v.guarded) > 0 {
-		fmt.Fprintf(out, "Tested against data loss: %s\n", strings.Join(v.guarded, ", "))
+		fmt.Fprintf(out, "Tested: %s\n", strings.Join(v.guarded, ", "))
 	}
 	for _, what := range v.untested {
 		fmt.Fprintf(out, "NOT TESTED: %s\n", what)
@@ -89,7 +89,9 @@ func reason(t *test) string {
 	case t.kind == testenv.NotApplicable:
 		return "not applicable"
 	case t.kind == testenv.OtherSuite && t.detail == string(testenv.LongSuite):
-		return "long: make test-all"
+		return "long: make test-all or make soak"
+	case t.kind == testenv.OtherSuite && t.detail == string(testenv.BenchSuite):
+		return "a measurement: make bench"
 	case t.kind == testenv.OtherSuite:
 		return "another suite: make test-" + t.detail
 	}

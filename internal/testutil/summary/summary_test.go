@@ -39,7 +39,7 @@ func TestRun(t *testing.T) {
 		code  int
 		texts []string
 	}{
-		"skips by reason": {only("Passes|Skip"), 0, []string{"2  long: make test-all\n", "1  needs frob: get it (", "1  needs root (", "1  not applicable",
+		"skips by reason": {only("Passes|Skip"), 0, []string{"2  long: make test-all or make soak\n", "1  needs frob: get it (", "1  needs root (", "1  not applicable",
 			"1  another suite: make test-vm", "\n1 passed, 0 failed, 6 skipped\n"}},
 		"a failure":           {only("Passes|Fails"), 1, []string{"the evidence", "sample.TestFails/sub failed\n    sample_test.go:", "1 passed, 1 failed, 0 skipped"}},
 		"an exit":             {only("Exits"), 1, []string{"sample failed outside its tests"}},
@@ -50,7 +50,10 @@ func TestRun(t *testing.T) {
 		"a wrong flag":        {[]string{"--", "-count=x"}, 1, []string{"0 passed, 1 failed"}},
 		"an earlier failure":  {append(only("Fails"), only("Passes")...), 1, []string{"1 passed, 1 failed"}},
 		"another's race":      {only("Passes", "-races", races), 1, []string{"DATA RACE", "races in 1 processes"}},
-		"the guards are gone": {only("Passes", "-gate"), 1, []string{"guards data (major upgrade), and did not run"}},
+		"the guards are gone": {only("Passes", "-guards"), 1, []string{"(major upgrade) did not run"}},
+		"no such part":        {[]string{"-part", "typo"}, 2, []string{"choose from: backup "}},
+		"a turn of others":    {only("SkipVM", "-suite", "long"), 0, []string{"0 passed, 0 failed, 1 skipped"}},
+		"an empty turn":       {only("Nothing", "-suite", "long"), 1, []string{"no test ran"}},
 		"a missing program":   {only("Passes|SkipMissing", "-suite", "long"), 1, []string{"add frob to OPTIONAL"}},
 		"a plain skip":        {only("Passes|SkipPlain", "-suite", "long"), 1, []string{"add TestSkipPlain to OPTIONAL"}},
 		"optional": {only("Passes|Skip(Missing|Plain|VM|NotApplicable)", "-suite", "long", "-optional", "frob,TestSkipPlain other"), 0,

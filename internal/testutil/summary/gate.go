@@ -1,0 +1,64 @@
+package main
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// guard names the tests of one guarantee or feature. The run fails if one of them is skipped or no longer exists.
+type guard struct {
+	what  string
+	tests []string // PACKAGE.TEST[/SUBTEST], with the package's path under internal
+}
+
+// part is a piece of `make test-all`. Its packages start in the order of their first mention.
+type part struct {
+	parallel int // how many parallel tests of one package run at once
+	guards   []guard
+	alone    []guard // these need a machine at rest or overload it, so they run last and one at a time
+}
+
+// in returns the ids of a package's tests. The names are separated by white space, and lack the prefix Test.
+func in(pkg, names string) (ids []string) {
+	for name := range strings.FieldsSeq(names) {
+		ids = append(ids, pkg+".Test"+name)
+	}
+	return ids
+}
+
+// runs returns the arguments of each go test that the part needs.
+func (p part) runs(flags []string) [][]string {
+	runs := [][]string{slices.Concat(flags, []string{"-parallel", strconv.Itoa(p.parallel)}, goTestArgs(p.guards))}
+	if len(p.alone) > 0 {
+		runs = append(runs, slices.Concat(flags, []string{"-p", "1", "-parallel", "1"}, goTestArgs(p.alone)))
+	}
+	return runs
+}
+
+// goTestArgs returns the arguments with which go test runs the tests of some guards.
+func goTestArgs(guards []guard) []string {
+	var patterns, packages []string
+	for _, g := range guards {
+		for _, id := range g.tests {
+			pkg, name := splitID(id)
+			patterns = append(patterns, "^"+strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^")+"$")
+			packages = append(packages, packageDir(pkg))
+		}
+	}
+	return slices.Concat([]string{"-run", strings.Join(distinct(patterns), "|")}, distinct(packages))
+}
+
+func splitID(id string) (pkg, name string) {
+	pkg, name, _ = strings.Cut(id, ".")
+	return pkg, name
+}
+
+// packageDir returns a package's directory, from the top of the repository.
+func packageDir(pkg string) string {
+	if strings.HasPrefix(pkg, "cmd/") {
+		return "./" + pkg
+	}
+	return "./internal/" + pkg
+}

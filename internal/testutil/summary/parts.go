@@ -1,0 +1,126 @@
+package main
+
+// dataGuards must pass in `make test`: one end-to-end test of each operation that can lose data.
+var dataGuards = []guard{
+	{"failover", in("e2e/node", "PrimaryLosesPower")},
+	{"recovery", in("e2e/lifecycle", "NoRecoveryBesideALivePrimary OldRecoveryIsRolledBack")},
+	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups")...)},
+	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive")},
+	{"repair in place", append(in("node/instance/rebuild", "Repair"), in("archive", "IncrementalBackups/delta")...)},
+	{"import under load", in("e2e/importdb", "Import ApplicationSeesNoChange")},
+	{"major upgrade", in("e2e/upgrade", "UpgradeThenFailOverAndRestore PrimaryLost/installing")},
+	{"pooled switchover under load", in("e2e/proxy", "Proxy/switchover")},
+	{"pooled clients keep their backends", in("e2e/proxy", "Proxy/own_backends")},
+	{"pooled clients share no session state", in("e2e/proxy", "Proxy/pool/isolation Proxy/pool/equals_direct")},
+	{"SQLite failover", in("e2e/sqlite", "AutomaticFailover/partition SecondFailure DirectoryFailsOverTogether ForeignWritersLoseNothing")},
+	{"simulator mutations", in("cluster/sim", "MutationSample")},
+}
+
+// parts has the long tests of `make test-all`. The others run in `make soak`.
+var parts = map[string]part{
+	"tours": {parallel: 3, guards: []guard{
+		{"every operation and fault of a cluster", in("e2e/history", "Tours")},
+	}},
+
+	"cluster": {parallel: 1, guards: []guard{
+		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
+			DamagedLibraryAndMissingDictionary MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
+		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
+		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
+		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
+		{"maintenance", in("e2e/ops", `MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade NodeStopWaitsForARestartingAgent NodeStopSaysWhatIsLeft
+			RenewalServerCertificateAndHook`)},
+		{"older directories", in("e2e/ops", "LateMount")},
+		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
+		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
+		{"the pool", in("e2e/proxy", `PooledSessionsKeepTheirDefaults PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect PooledPipelines
+			PoolKeepsSessionsApart DrainsKeepTheirPromise`)},
+		{"the proxy", in("e2e/proxy", "HealthBeforeAClientFails ReadPort Applications")},
+		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
+		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
+			ProvisionalRecoveryAcknowledgesNothing`)},
+		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown")},
+		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
+		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
+		{"drivers", in("postgres/dsn", "Retry")},
+	}, alone: []guard{
+		{"idle agents", in("e2e/node", "AtRest")},
+		{"firewalls", in("e2e/node", "OneWayAgentPort")},
+		{"overload", in("e2e/node", "ShortStorm")},
+	}},
+
+	"backup": {parallel: 2, guards: []guard{
+		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
+			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
+		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
+		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery ScheduleRetentionAndCopy")},
+		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
+			RecordDataWentBack`)},
+		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
+		{"pgBackRest", in("e2e/backup", "PgBackRest")},
+		{"restore targets", in("archive", "Restore TablespacesAndBranch IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
+		{"every PostgreSQL version", in("archive", "EveryMajorVersion")},
+		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
+		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
+		{"Barman", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive")},
+		{"real object stores", append(in("infra/bucket", "Garage Ceph"), in("archive", "VersionedBucket")...)},
+		{"rewind and repair", in("node/instance/rebuild", "RepairCases RewindAfterCheckpoints")},
+	}},
+
+	"upgrade": {parallel: 1, guards: []guard{
+		{"import", in("e2e/importdb", "Offline RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump ApplicationKeepsWorking MoveOut")},
+		{"major upgrade", in("e2e/upgrade", "PrimaryLost/linking LinkFromEveryVersion UnprovenStandbyClones RollbackWhileTheKeeperLinks KeepsOrNames SameResults")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+	}},
+
+	"sqlite": {parallel: 3, guards: []guard{
+		{"histories", in("e2e/sqlite", "Histories/seed-1 PlannedHistories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
+		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PromisesRideOutABucketOutage
+			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
+		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting DeployUploadsLittle CronJobDuringTheLastUpload
+			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded
+			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
+		{"sealed copies", in("e2e/sqlite", `StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket OpenWriteTransactionFailsAHandover LostLeaseSeals
+			CommitOfATransactionThatOutlastsADeployIsKept RestartWithoutExecKeepsTheApplicationWriting UnsealCopiesOfAStandby UnsealAsRoot IdleConnection/deploy`)},
+		{"files that users replace", in("e2e/sqlite", `RestartBesideANewConnection RestartAfterAnOverwrite BackupBesideANewerWAL EditedCopyAfterACleanStop StaleFile
+			RecentBackupAfterACrash CrashOfARestoredPrimary VacuumedCopyAfterACrashIsKept CrashesKeepUnreplicatedCommits DirectoryOutlivesItsState/just_before_a_restart
+			OnlyAChangedFileIsKeptAfterAHandover ReaderOfAStoppedPrimaryLeavesNoKeptFile BackupThatIsSetAsideIsTold MigrationDropsUnknownTables`)},
+		{"damage", in("e2e/sqlite", `DamageIsReportedAndRepaired/truncated_snapshot RestoreWorksAroundADamagedFile CorruptDatabaseIsNotHealthy
+			StandbyIsPromotedDespiteLostFiles PromoteStoppedAndDamagedStandby CaseLitestream1515StandbyAtGap StopAfterTheBucketWasEmptied`)},
+		{"hosted buckets", in("e2e/sqlite", `SingleHostRidesOutAStall StallPausesTheApplication DayOldBucket/file EmptiedPrefixWithVersions WritesToOneKeyAreSpaced S3Access
+			BusyApplicationDoesNotDelayTheFirstSnapshot`)},
+		{"confirmed commits", in("e2e/sqlite", "Sync SyncInADirectory SyncOfAReplacedPrimary")},
+		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
+			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
+		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
+		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
+		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheSeal ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
+			ReplicaOfLitestreamsDirectoryMode`)},
+	}},
+
+	"manual": {parallel: 1, guards: []guard{
+		{"the manual", in("e2e/manual", "InstallPage BackupsPage ImportPage DisasterRecoveryPage UpgradePage MajorUpgradePage")},
+		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups Remote TerminatedInstallRestoresPolicy")},
+		{"the quickstart and the demos", in("e2e", "Quickstart Demo DemoCutsPower DemoKillsProcessesWithoutRoot")},
+		{"packages", in("cmd/holdfast", "Dist")},
+	}},
+
+	"lab": {parallel: 1, guards: []guard{
+		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed KilledDriver TwoAtOnce Resume ReaderGone RunFolders TruncatedHistory SQLiteSyncSurvivesAPartition")},
+		{"other projects' failures", in("e2e", "CaseCNPGIssue1688 CaseCNPGIssue7407 CasePatroniIssue2388 CaseStolonIssue783 CaseUbicloudIssue5526")},
+		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
+		{"the lab on servers", in("e2e/servers", "LabPowerCommands LabWithoutPowerControl LabInterruptedDuringCut SQLiteOverSSH")},
+		{"Hetzner", in("lab/place/hetzner", "Servers")},
+		{"Patroni", in("lab/catalog", "Conformance/patroni-fast")},
+		{"the report", in("lab/report", "InBrowser")},
+		{"diagnose on every PostgreSQL version", in("measure/diagnose", "Majors")},
+	}},
+
+	"chart": {parallel: 1, guards: []guard{
+		{"the chart", in("e2e/chart", "Install Upgrade PowerOff AllVolumesLost InvalidValues PoolValues")},
+	}},
+
+	"systemd": {parallel: 1, guards: []guard{
+		{"the packages and units under systemd", in("e2e/servers", "VMDeploy")},
+	}},
+}
