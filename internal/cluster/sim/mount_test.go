@@ -4,7 +4,8 @@ import "testing"
 
 // TestSimLateMounts adds a late mount to random schedules.
 func TestSimLateMounts(t *testing.T) {
-	for seed := range uint64(max(20, count()/20)) {
+	for i := range uint64(max(20, count()/20)) {
+		seed := *firstSeed - 1 + i
 		if isStorm(seed) || isFirewall(seed) { // a storm's checks allow no other fault, and a firewall stays, so no majority may be left
 			continue
 		}

@@ -3,6 +3,7 @@ package sim
 import (
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -10,11 +11,13 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 var (
-	schedules = flag.Int("schedules", 0, "how many schedules to run; 0: 300, with HOLDFAST_LONG 10,000, with -short 100")
-	firstSeed = flag.Uint64("seed", 1, "the first seed")
+	schedules = flag.Int("schedules", 0, "how many schedules to run; 0: 300, with HOLDFAST_SOAK 10,000, with -short 100")
+	firstSeed = flag.Uint64("seed", 1, "the first seed; with HOLDFAST_SOAK the default is random")
 	workers   = flag.Int("workers", 1, "how many schedules run at a time")
 	mutant    = flag.String("mutation", "", "run with this mutation; needs -tags mutations")
 	verbose   = flag.Bool("log", false, "write the log of the first failing schedule")
@@ -29,6 +32,13 @@ const sayEvery = time.Minute
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(3200) // much garbage, little that lives
+	flag.Parse()
+	seedGiven := false
+	flag.Visit(func(f *flag.Flag) { seedGiven = seedGiven || f.Name == "seed" })
+	if testenv.Soak() && !seedGiven {
+		*firstSeed = 1 + rand.Uint64N(1<<40)
+		fmt.Printf("the first seed is %d; repeat this run with -seed %[1]d\n", *firstSeed)
+	}
 	os.Exit(m.Run())
 }
 
@@ -38,10 +48,8 @@ func count() int {
 		return *schedules
 	case testing.Short():
 		return 100
-	case os.Getenv("HOLDFAST_LONG") != "":
-		return 10000
 	}
-	return 300
+	return testenv.Rounds(300, 10000)
 }
 
 // TestSim runs schedules against the core and reports speed and coverage.
