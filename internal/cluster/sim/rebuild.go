@@ -301,10 +301,20 @@ func (w *World) hasOtherCopy(n *node) bool {
 		return true
 	}
 	primary := n.st.View().ClusterState.Primary.Node
-	return slices.ContainsFunc(w.nodes, func(o *node) bool {
-		justLost := o.lostCopyAt != 0 && w.now-o.lostCopyAt < copyLossUnnoticed
-		return o != n && o.id != primary && (o.pg.exists && !o.pg.torn || justLost)
-	})
+	justLost := false
+	for _, o := range w.nodes {
+		if o == n || o.id == primary {
+			continue
+		}
+		if o.pg.exists && !o.pg.torn {
+			return true
+		}
+		justLost = justLost || o.lostCopyAt != 0 && w.now-o.lostCopyAt < copyLossUnnoticed
+	}
+	if justLost {
+		w.excuse(ExcuseCopyJustLost)
+	}
+	return justLost
 }
 
 // runRewind is the end of pg_rewind.

@@ -95,6 +95,7 @@ func TestTally(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "tally")
 	cover := NewCoverage()
 	cover.Steps, cover.Marks, cover.Effects["Send"] = 5, 1, 2
+	cover.Excused[ExcuseRecovery] = 3
 	first := piece{Revision: "x", Seed: 1, Schedules: 10, Seconds: 1, Cover: cover}
 	if _, err := addTally(path, first); err != nil {
 		t.Fatal(err)
@@ -107,6 +108,9 @@ func TestTally(t *testing.T) {
 	}
 	if total.Schedules != 15 || total.Failed != 1 || total.Cover.Steps != 10 || total.Cover.Marks != 3 || total.Cover.Effects["Send"] != 4 {
 		t.Errorf("the sum is %+v", total)
+	}
+	if report := total.Cover.Report(); !strings.Contains(report, "excused runs: forced-failover=0 recovery=6 ") {
+		t.Errorf("the report does not add up the excused runs:\n%s", report)
 	}
 	for name, p := range map[string]piece{
 		"a seed again":       {Revision: "x", Seed: 15, Schedules: 3},

@@ -61,7 +61,8 @@ func (n *node) content(r rec, lsn int) {
 // acked is a client's COMMIT returning without a warning.
 func (w *World) acked(n *node, lsn int, uid uint64) {
 	if n.rival() {
-		return // see checkOneWritable
+		w.excuse(ExcuseSecondHistory) // see checkOneWritable
+		return
 	}
 	if w.truth.forced != 0 && n.pg.epoch < w.truth.forced {
 		return // announced as lost: it was written by a primary that a person gave up

@@ -339,6 +339,7 @@ type Coverage struct {
 	Effects     map[string]int
 	Events      map[string]int
 	Interrupted map[change.Step]int // crashes after each step
+	Excused     map[Excuse]int      // runs that needed each excuse
 	Marks       uint64
 	Alarms      uint64
 	Steps       int
@@ -347,7 +348,7 @@ type Coverage struct {
 
 // NewCoverage returns an empty one.
 func NewCoverage() Coverage {
-	return Coverage{Effects: map[string]int{}, Events: map[string]int{}, Interrupted: map[change.Step]int{}}
+	return Coverage{Effects: map[string]int{}, Events: map[string]int{}, Interrupted: map[change.Step]int{}, Excused: map[Excuse]int{}}
 }
 
 // Add sums another run's into c.
@@ -360,6 +361,9 @@ func (c *Coverage) Add(o Coverage) {
 	}
 	for k, v := range o.Interrupted {
 		c.Interrupted[k] += v
+	}
+	for k, v := range o.Excused {
+		c.Excused[k] += v
 	}
 	c.Marks |= o.Marks
 	c.Alarms |= o.Alarms
@@ -386,6 +390,7 @@ func (c Coverage) Report() string {
 		b.WriteString("\n")
 	}
 	fmt.Fprintf(&b, "crashes after steps: %v\n", c.Interrupted)
+	fmt.Fprintln(&b, c.ExcusedRuns())
 	fmt.Fprintf(&b, "never reached: %v", c.Missing())
 	return b.String()
 }
