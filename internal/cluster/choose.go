@@ -132,9 +132,18 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 	if !possible || c.counted < c.need {
 		return c
 	}
+	if m.is(WaitsForWiped) && slices.ContainsFunc(m.cluster.S, m.wiped) {
+		return c
+	}
 	chain := m.held(reports)
 	members := slices.DeleteFunc(m.place(reports, chain), func(h holder) bool { return !m.counts(h.Member) })
 	return m.best(c, chain, members, hint)
+}
+
+// wiped is what WaitsForWiped asks: whether a member's node is known to have another directory, or none.
+func (m *machine) wiped(x Member) bool {
+	hb, heard := m.latest(x.Node)
+	return heard && !hb.Unpolled && hb.Member != x
 }
 
 // mayRename says whether the last named primary is back with all that it

@@ -67,7 +67,7 @@ func (m *machine) electStep() {
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
 	case m.elect.force != nil && m.elect.forceFor == m.cluster.Epoch+1:
-		m.raiseEpoch("forced failover")
+		m.beginForced()
 	case m.hinted():
 		m.raiseEpoch("switchover to " + string(m.elect.hint))
 	case m.suspects():
@@ -437,7 +437,9 @@ func (m *machine) nameForced() {
 	if a := m.elect.force; tl < a.Timeline || tl == a.Timeline && best.pos.LSN < a.LSN {
 		m.mark(MarkForcedRefused)
 		m.answer(m.elect.forceCmd, false, "no reachable node has the WAL that was reported as safe; run the command again for a new estimate")
-		m.elect.force = nil
+		if !m.is(RefusedForceStays) {
+			m.elect.force = nil
+		}
 		return
 	}
 	next := m.named(best.Member, chain[:best.common], best.pos.LSN)

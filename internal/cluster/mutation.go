@@ -89,6 +89,12 @@ const (
 	RepairsLastCopy                    // a repair works on the data directory itself, although no other standby has the data
 	SwapsUnrecorded                    // a new data directory is swapped in before its incarnation is saved
 	RewindUnmarked                     // pg_rewind writes to a data directory that is not marked as unusable
+	RequiredUnblocked                  // required: commits do not wait while S is empty
+	RequiredGoesShort                  // required: k is lowered when standbys are missing, as in mode preferred
+	RefusedForceStays                  // a forced failover that was refused goes ahead later
+	ForceOutlivesChange                // a confirmed failover begins although the cluster state has changed since
+	RecoveryIgnoresLostWAL             // a recovery goes on although the survivor has less WAL than was shown
+	WaitsForWiped                      // an election waits for a wiped member of S, although the rest are a quorum
 	MutationEnd
 )
 

@@ -25,6 +25,7 @@ var mutationNames = [MutationEnd]string{
 	"links-unwritten", "links-damaged",
 	"slow-is-dead", "repeats-vain-failover",
 	"deletes-last-copy", "repairs-last-copy", "swaps-unrecorded", "rewind-unmarked",
+	"required-unblocked", "required-goes-short", "refused-force-stays", "force-outlives-change", "recovery-ignores-lost-wal", "waits-for-wiped",
 }
 
 func (m Mutation) String() string {

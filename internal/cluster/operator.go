@@ -187,6 +187,8 @@ func (m *machine) adminProposed(done pending, o Outcome) {
 	}
 }
 
+const estimateExpired = "the cluster has changed since the loss was estimated: check `holdfast status`, and run the command again if it is still needed"
+
 // failover by a person, with fewer recruits than safety asks for: first what it
 // may cost, then, with that given back, the election.
 func (m *machine) failover(c Command) {
@@ -205,7 +207,7 @@ func (m *machine) failover(c Command) {
 		return
 	}
 	if m.movedOn(*c.Confirm) {
-		m.answer(c.ID, false, "the cluster has changed since the loss was estimated: check `holdfast status`, and run the command again if it is still needed")
+		m.answer(c.ID, false, estimateExpired)
 		return
 	}
 	m.elect.force, m.elect.forceCmd = c.Confirm, c.ID
@@ -214,6 +216,18 @@ func (m *machine) failover(c Command) {
 		m.elect.forceFor++
 		m.elect.nextAt = 0
 	}
+}
+
+// beginForced starts the election that a person has confirmed. The consent expires if another
+// write gets there first, such as that of a primary which has returned.
+func (m *machine) beginForced() {
+	shown := m.elect.force.Version
+	if shown != 0 && shown != m.cluster.Version && !m.is(ForceOutlivesChange) {
+		m.answer(m.elect.forceCmd, false, estimateExpired)
+		m.elect.force = nil
+		return
+	}
+	m.raiseEpoch("forced failover")
 }
 
 // movedOn reports whether the cluster has worked since a was shown. Older clients send no version.

@@ -72,7 +72,7 @@ func (s *syncing) is(x SSN) bool {
 // but ourselves. With S empty, nobody is waited for, unless commits must wait.
 func (m *machine) steady() SSN {
 	if len(m.cluster.S) == 0 {
-		if m.cluster.Mode == Required || m.disk.Recovering { // a rollback would discard a superuser's commit
+		if m.cluster.Mode == Required && !m.is(RequiredUnblocked) || m.disk.Recovering { // a rollback would discard a superuser's commit
 			return SSN{K: 1}
 		}
 		return SSN{}
@@ -313,7 +313,7 @@ func (m *machine) steadily(l link) bool {
 
 // mayGoShort says whether fewer confirmations than k may be waited for now.
 func (m *machine) mayGoShort() bool {
-	if m.cluster.Mode != Preferred || m.cluster.Paused {
+	if m.cluster.Mode != Preferred && !m.is(RequiredGoesShort) || m.cluster.Paused {
 		return false
 	}
 	if m.overload.lateSince != 0 && !m.probeOK {

@@ -46,7 +46,8 @@ func (c Consent) Check(s Survey) error {
 			return fmt.Errorf("%s has returned since the recovery was confirmed: %s", name, again)
 		}
 	}
-	if now.Version != c.Version || now.Survivor != c.Survivor || now.Timeline != c.Timeline || now.End < c.End {
+	lostWAL := now.End < c.End && !s.Mutation.Is(cluster.RecoveryIgnoresLostWAL)
+	if now.Version != c.Version || now.Survivor != c.Survivor || now.Timeline != c.Timeline || lostWAL {
 		return errors.New("the cluster has changed since the recovery was confirmed: " + again)
 	}
 	return nil

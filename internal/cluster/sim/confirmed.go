@@ -9,11 +9,11 @@ func (n *node) checkConfirmed(v cluster.View, ev cluster.Event, effects []cluste
 	if x, started := ev.(cluster.Started); started {
 		n.w.truth.promised[n.i] = x.Disk.Promise
 	}
-	if v.Known && v.ClusterState.Epoch < n.w.truth.promised[n.i] && len(n.w.truth.liars) == 0 && v.ClusterState.WentOnFromImages(cluster.Member{Node: n.id, Incarnation: n.pg.inc}, n.w.truth.promised[n.i]) {
+	if v.Known && v.ClusterState.Epoch < n.w.truth.promised[n.i] && v.ClusterState.WentOnFromImages(n.member(), n.w.truth.promised[n.i]) {
 		n.w.fail("%s would yield to its own cluster in epoch %d", n.id, v.ClusterState.Epoch)
 	}
 	if x, seen := ev.(cluster.PostgresSeen); seen && v.Open && !x.Postgres.AtLeast {
-		if len(n.w.truth.liars) == 0 && cluster.WentBack(*confirmed, x.Postgres) && v.ClusterState.GoesOnWithout(*confirmed, x.Postgres) {
+		if !n.rival() && cluster.WentBack(*confirmed, x.Postgres) && v.ClusterState.GoesOnWithout(*confirmed, x.Postgres) {
 			n.w.fail("%s accepts writes without %d of timeline %d, which it had seen confirmed", n.id, confirmed.LSN, confirmed.Timeline)
 		}
 		if s, ok := v.ClusterState.Confirmed(x.Postgres); ok {
@@ -23,7 +23,7 @@ func (n *node) checkConfirmed(v cluster.View, ev cluster.Event, effects []cluste
 	for _, e := range effects {
 		switch e.(type) {
 		case cluster.Rewind, cluster.Reclone:
-			if pg := n.look(); len(n.w.truth.liars) == 0 && pg.Incarnation == confirmed.Member.Incarnation && v.ClusterState.LostConfirmed(*confirmed, pg.History, pg.End) {
+			if pg := n.look(); pg.Incarnation == confirmed.Member.Incarnation && v.ClusterState.LostConfirmed(*confirmed, pg.History, pg.End) {
 				n.w.fail("%s had seen %d of timeline %d confirmed, and the cluster lacks it", n.id, confirmed.LSN, confirmed.Timeline)
 			}
 		}

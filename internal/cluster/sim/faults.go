@@ -104,11 +104,12 @@ func (w *World) apply(f Fault) {
 
 func (w *World) applyProcess(f Fault, n, primary *node) {
 	switch f.What {
-	case "wipe":
+	case "wipe", "destroy":
 		if !w.mayLose(n) {
 			return // a majority of the voters' disks has to remain
 		}
 		n.wipe()
+		n.destroyed = n.destroyed || f.What == "destroy"
 		w.after(f.For, func() { n.powerOn(w.rnd.between(100, 500)) })
 	case "late-mount":
 		w.mountLate(n, f.For)
@@ -203,6 +204,11 @@ func (w *World) applyDisk(f Fault, n, primary *node) {
 		w.lie(primary, f.For)
 	case "lie":
 		w.lie(n, f.For)
+	case "lose-wal": // whether or not anybody remembers it
+		if n.pg.exists {
+			n.halt()
+			w.loseFlushed(n, max(3, n.pg.durable/2))
+		}
 	case "rollback":
 		w.rollbackVoter(n)
 	case "transfer":
@@ -243,34 +249,12 @@ func (w *World) person(f Fault, n *node) {
 	case "reinit":
 		give(cluster.Command{Kind: cluster.Reinit, Node: n.id})
 	case "force":
-		w.force()
+		w.force(0)
+	case "force-slowly":
+		w.force(f.For)
 	default:
 		if !w.applyLifecycle(f, n, at) {
 			w.fail("there is no fault %q", f.What)
-		}
-	}
-}
-
-// force asks the raft leader what a failover would cost, and accepts.
-func (w *World) force() {
-	for _, x := range w.nodes {
-		if !x.alive || x.asleep() || !x.voter.leader {
-			continue
-		}
-		w.orders++
-		before := len(w.answers)
-		x.deliver(cluster.Command{ID: w.orders, Kind: cluster.FailoverAllowDataLoss})
-		for _, a := range w.answers[before:] {
-			if a.Announcement != nil {
-				w.logf("announced: %s", a.Text)
-				w.sch.announced = a.Announcement
-				w.orders++
-				if w.rnd.chance(0.5) {
-					w.off(w.find(a.Announcement.Candidate), 5000) // what was announced holds all the same
-				}
-				x.deliver(cluster.Command{ID: w.orders, Kind: cluster.FailoverAllowDataLoss, Confirm: a.Announcement})
-				return
-			}
 		}
 	}
 }
@@ -374,8 +358,7 @@ func (w *World) lie(n *node, d ms) {
 		return
 	}
 	n.powerOff()
-	n.pg.truncate(low - 1 - w.rnd.n(3))
-	w.truth.liars[m] = true
+	w.loseFlushed(n, low-1-w.rnd.n(3))
 	w.after(d, func() { n.powerOn(100) })
 }
 

@@ -320,7 +320,7 @@ func (n *node) powerOff() {
 }
 
 func (n *node) powerOn(agentAfter ms) {
-	if n.up {
+	if n.up || n.destroyed {
 		return
 	}
 	n.up = true

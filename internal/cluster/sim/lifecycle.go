@@ -189,6 +189,7 @@ func (w *World) checkMembershipSettles() {
 			m, listed := r.Node(n.id)
 			_, isHost := r.Membership.Host(n.id)
 			switch {
+			case n.destroyed:
 			case listed && (m.Voter == 0 || m.Voter != n.voter.id):
 				return string(n.id) + " does not vote"
 			case m.Leaving && n.id != r.Primary.Node || isHost && !listed:

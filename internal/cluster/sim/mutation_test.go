@@ -88,6 +88,7 @@ func TestMutationSample(t *testing.T) {
 	for area, sample := range map[string][]cluster.Mutation{
 		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
+		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
 		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
@@ -125,6 +126,12 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = withDamagedPages
 	case cluster.SlowIsDead, cluster.RepeatsVainFailover:
 		generate = generateStorm
+	case cluster.RequiredUnblocked, cluster.RequiredGoesShort:
+		generate = generateRequired
+	case cluster.RefusedForceStays, cluster.ForceOutlivesChange:
+		generate = generateForce
+	case cluster.WaitsForWiped:
+		generate = generateLostDisks
 	}
 	return func(yield func(Schedule) bool) {
 		for s := range stories[m].crashes() {
@@ -158,10 +165,11 @@ func runMutated(s Schedule) Result {
 
 // rare are mutations that only one in millions of schedules finds, and the kept schedule that did.
 var rare = map[cluster.Mutation]string{
-	cluster.WaitsForDiverged: "both-standbys-diverged",
-	cluster.LeavesAnyway:     "leaves-while-two-are-wiped",
-	cluster.StartNotStopped:  "start-under-way-at-recruit",
-	cluster.RollbackUnfenced: "abort-while-the-keeper-clones",
+	cluster.WaitsForDiverged:       "both-standbys-diverged",
+	cluster.LeavesAnyway:           "leaves-while-two-are-wiped",
+	cluster.StartNotStopped:        "start-under-way-at-recruit",
+	cluster.RollbackUnfenced:       "abort-while-the-keeper-clones",
+	cluster.RecoveryIgnoresLostWAL: "survivor-loses-wal",
 }
 
 func readKept(t *testing.T, name string) Schedule {

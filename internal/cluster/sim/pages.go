@@ -80,7 +80,7 @@ func (w *World) checkSoundFirst(old, now cluster.ClusterState, reports []cluster
 	}
 	for _, r := range reports {
 		same := r.End == reports[i].End && r.Replayable >= r.End && slices.Equal(r.History, reports[i].History) && !r.SelfPromoted
-		if same && old.InS(r.Member) && r.Qualified && !r.Damaged && !w.truth.liars[r.Member] {
+		if same && old.InS(r.Member) && r.Qualified && !r.Damaged && !w.reportedLess(r) {
 			w.fail("the damaged %s is elected, although %s is sound and has the same WAL", now.Primary.Node, r.Member.Node)
 		}
 	}

@@ -16,6 +16,7 @@ type recoveryFile struct {
 	// For the invariants only.
 	history     *raft // before the recovery
 	confirmedAt ms
+	shown       []rec // the survivor's WAL up to the LSN that the person was shown
 }
 
 // formerLog is the Raft log that a recovery has moved away.
@@ -90,6 +91,7 @@ func (n *node) requestRecovery(tries int) {
 	if !last.Membership.After(n.roster) {
 		last.Membership = n.roster
 	}
+	shown := slices.Clone(n.pg.wal[:n.pg.durable])
 	n.survey(n.roster, last, n.look(), func(s change.Survey, _ *node) {
 		err := change.CheckRecovery(s)
 		switch {
@@ -101,7 +103,7 @@ func (n *node) requestRecovery(tries int) {
 		default:
 			n.w.logf("%s: recovery confirmed", n.id)
 			n.consent = consent{Consent: change.ConsentFor(s), stage: change.RecoveryConfirmed, given: true}
-			run := &recoveryRun{node: n, saved: &recoveryFile{change.SavedRecovery{Last: last, Members: n.roster}, n.history, n.w.now}}
+			run := &recoveryRun{node: n, saved: &recoveryFile{change.SavedRecovery{Last: last, Members: n.roster}, n.history, n.w.now, shown}}
 			n.execute(change.ConfirmRecovery(), run.do, nil)
 		}
 	})
@@ -237,6 +239,11 @@ func (n *node) finishRecovery(serving *node) {
 	if serving != nil {
 		w.fail("%s recovered the cluster although %s was reachable and accepted writes", n.id, serving.id)
 	}
+	for i, r := range n.recovery.shown {
+		if !n.pg.holds(i+1, r.uid) {
+			w.fail("%s recovered the cluster without record %d, although everything up to %d was shown as kept", n.id, i+1, len(n.recovery.shown))
+		}
+	}
 	for _, a := range w.truth.acks {
 		if a.at > n.recovery.confirmedAt && !n.consent.given && !n.pg.holds(a.lsn, a.uid) {
 			w.fail("%s resumed a recovery and lost record %d, which was acknowledged after it was confirmed", n.id, a.lsn)
@@ -247,10 +254,14 @@ func (n *node) finishRecovery(serving *node) {
 	}
 	n.recovery, n.consent, n.reader, n.whole = nil, consent{}, false, nil
 	if n.roster.After(w.state().Membership) {
+		before := len(w.truth.acks)
 		w.truth.acks = slices.DeleteFunc(w.truth.acks, func(a ack) bool { return !n.pg.holds(a.lsn, a.uid) })
+		if len(w.truth.acks) < before {
+			w.excuse(ExcuseRecovery)
+		}
 		w.raft = n.history
 		w.truth.spent = w.state().Timeline
 		clear(w.truth.content)
-		delete(w.truth.liars, w.state().Primary)
+		delete(w.truth.lost, w.state().Primary)
 	}
 }

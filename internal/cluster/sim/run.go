@@ -27,7 +27,7 @@ func NewWorld(s Schedule) *World {
 	w := &World{sch: s, rnd: random{s: s.Seed ^ 0xabcdef}, Cover: NewCoverage(), nextUID: 1000, lifecycleRnd: random{s: s.Seed ^ 0x123456},
 		raft: &raft{lineage: change.Lineage{Born: 1}}}
 	w.truth.content = map[place]uint64{}
-	w.truth.liars = map[cluster.Member]bool{}
+	w.truth.lost = map[cluster.Member]lostFlush{}
 	w.truth.spent = 1
 	w.truth.rest = map[proposal][]cluster.Report{}
 	reg := cluster.ClusterState{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, CrossZone: s.Zones != "",
@@ -134,8 +134,8 @@ func Run(s Schedule, log func(at int64, text string)) Result {
 		for end := w.now + calmLimit; w.broken == "" && w.now < end && w.truth.first < 3; {
 			w.until(w.now + 500)
 		}
-		if w.broken == "" && w.truth.first < 3 && w.canWrite() && w.majorityCanServe() {
-			w.fail("no write is accepted although faults are over: %s", w.why())
+		if w.broken == "" && w.truth.first < 3 {
+			w.checkOutage()
 		}
 		w.checkUpgradeEnds()
 		w.checkZonesRestored()
@@ -203,44 +203,85 @@ func (w *World) give(n *node, c cluster.Command) {
 	n.on(onAgent, 1, func() { n.deliver(c) })
 }
 
-// canWrite says whether the claim of liveness applies: the primary's directory
-// is there, or a promotion quorum is, with somebody who can replay everything.
-func (w *World) canWrite() bool {
+// checkOutage fails a run in which writes did not resume, unless there is an excuse.
+func (w *World) checkOutage() {
+	e := w.outageExcuse()
+	switch {
+	case e != "":
+		w.excuse(e)
+	case !w.majorityCanServe():
+		w.excuse(ExcuseFirewall)
+	default:
+		w.fail("no write is accepted although faults are over: %s", w.why())
+	}
+}
+
+// outageExcuse returns why the disks that are left cannot serve, or "" if they can. It takes the
+// primary's directory, or a promotion quorum with one member that can replay everything.
+func (w *World) outageExcuse() Excuse {
 	r := w.state()
 	if r.Version == 0 {
-		return true
+		return ""
 	}
 	intact := func(m cluster.Member) bool {
-		n := w.find(m.Node)
 		_, member := r.Node(m.Node)
-		return member && n.pg.exists && n.pg.inc == m.Incarnation && !w.truth.liars[m] && n.disk.Incarnation == n.pg.inc
+		return member && w.has(m) && !w.amnesiac(m) && w.find(m.Node).disk.Incarnation == m.Incarnation
 	}
-	others := 0
+	standbys := -1
 	for _, n := range r.Nodes {
-		if !n.Witness && !n.Reader && !n.Leaving {
-			others++
+		if !n.Witness && !n.Reader && !n.Leaving && !w.find(n.ID).destroyed {
+			standbys++
 		}
 	}
-	if r.Mode == cluster.Required && others-1 < max(r.K, r.WantK) {
-		return false
+	if r.Mode == cluster.Required && standbys < r.WantK {
+		return ExcuseTooFewStandbys
 	}
 	// A named primary on whose directory somebody ran Postgres before its promotion no
 	// longer ends where its timeline begins: then it takes a promotion quorum.
 	p := &w.find(r.Primary.Node).pg
-	if _, _, diverged := cluster.Locate(r.Chain, p.hist, cluster.LSN(len(p.wal))); intact(r.Primary) && !diverged {
-		return p.primaryD || p.replayable(len(p.wal)) == len(p.wal)
+	_, _, diverged := cluster.Locate(r.Chain, p.hist, cluster.LSN(len(p.wal)))
+	if intact(r.Primary) && !diverged && (p.primaryD || p.replayable(len(p.wal)) == len(p.wal)) {
+		return ""
 	}
-	need, ok := r.Quorum()
-	able := 0
+	survivors := slices.DeleteFunc(slices.Clone(r.S), func(m cluster.Member) bool { return !intact(m) })
+	need, possible := r.Quorum()
+	if !possible || len(survivors) < need {
+		return ExcuseNoQuorum
+	}
+	if !slices.ContainsFunc(survivors, func(m cluster.Member) bool { return w.canReplayAll(&w.find(m.Node).pg, r) }) {
+		return ExcuseNoCandidate
+	}
+	return ""
+}
+
+// canReplayAll reports whether p can replay its own WAL, and what it would fetch from a member of S that has the most.
+func (w *World) canReplayAll(p *postgres, r cluster.ClusterState) bool {
+	position := func(q *postgres) cluster.Position {
+		pos, _, _ := cluster.Locate(r.Chain, q.hist, cluster.LSN(len(q.wal)))
+		return pos
+	}
+	var holders []*postgres
+	var top cluster.Position
 	for _, m := range r.S {
-		if intact(m) {
-			need--
-			if p := &w.find(m.Node).pg; p.replayable(len(p.wal)) == len(p.wal) {
-				able++
-			}
+		if !w.has(m) {
+			continue
+		}
+		q := &w.find(m.Node).pg
+		holders = append(holders, q)
+		if top.Less(position(q)) {
+			top = position(q)
 		}
 	}
-	return ok && need <= 0 && able == len(r.S)
+	return slices.ContainsFunc(holders, func(q *postgres) bool {
+		if position(q) != top {
+			return false
+		}
+		fetched := *p
+		if len(p.wal) < int(top.LSN) {
+			fetched.wal = slices.Concat(p.wal, q.wal[len(p.wal):top.LSN])
+		}
+		return fetched.replayable(len(fetched.wal)) == len(fetched.wal)
+	})
 }
 
 // why describes a cluster that does not move.

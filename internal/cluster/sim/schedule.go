@@ -26,8 +26,6 @@ type Schedule struct {
 	Zones        string  // one letter per node; turns cross-zone commits on
 	Faults       []Fault
 	Mutation     cluster.Mutation // not part of the text
-
-	announced *cluster.Announcement
 }
 
 // Fault is one thing that goes wrong, or that a person asks for.
@@ -38,8 +36,6 @@ type Fault struct {
 	To   int // another node, or a number that What explains
 	For  ms
 }
-
-func (s *Schedule) forcing() bool { return s.has("force") }
 
 func (s *Schedule) has(what string) bool {
 	return slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.What == what })

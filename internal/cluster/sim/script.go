@@ -337,8 +337,7 @@ func (s *Script) person(args []string) error {
 	c.Kind = kind
 	if args[1] == "failover-confirmed" {
 		c.Confirm = s.offer
-		s.w.sch.announced = s.offer
-		s.w.sch.Faults = append(s.w.sch.Faults, Fault{What: "force"})
+		s.w.truth.consents = append(s.w.truth.consents, c)
 	}
 	before := len(s.w.answers)
 	at.deliver(c)

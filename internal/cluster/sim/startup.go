@@ -219,9 +219,11 @@ func (n *node) takeSnapshot() {
 // restoreSnapshot brings a powered-off host back as it was. It then continues a history of its own.
 func (n *node) restoreSnapshot() {
 	s := n.snapshot
+	if n.pg.inc == s.pg.inc {
+		n.w.noteLost(n.member(), n.pg.wal, s.pg.durable)
+	}
 	n.wipe()
 	n.snapshot, n.pg, n.disk, n.voter, n.roster = nil, s.pg, s.disk, s.voter, s.roster
 	n.voterDown()
 	n.history = &raft{committed: slices.Clone(s.voter.log), lineage: s.of.lineage}
-	n.w.truth.liars[cluster.Member{Node: n.id, Incarnation: n.pg.inc}] = true
 }

@@ -10,11 +10,13 @@ import (
 type truth struct {
 	acks    []ack // acknowledged to clients and not forgiven
 	content map[place]uint64
-	forced  cluster.Epoch // the last epoch named with a person's consent to loss
-	first   int           // acknowledgements since calm began
-	liars   map[cluster.Member]bool
+	first   int // acknowledgements since calm began
+	lost    map[cluster.Member]lostFlush
 	spent   cluster.Timeline
 	rest    map[proposal][]cluster.Report // what a naming rests on
+
+	consents []cluster.Command // the confirmations of forced failovers
+	forced   []forcedFailover
 
 	confirmed [8]cluster.Sighting // see checkConfirmed
 	promised  [8]cluster.Epoch    // when the agent started
@@ -36,6 +38,8 @@ type place struct {
 	tl  cluster.Timeline
 	lsn int
 }
+
+func (p place) before(q place) bool { return p.tl < q.tl || p.tl == q.tl && p.lsn < q.lsn }
 
 func (w *World) state() cluster.ClusterState {
 	c := w.raft.committed
@@ -60,26 +64,23 @@ func (n *node) content(r rec, lsn int) {
 
 // acked is a client's COMMIT returning without a warning.
 func (w *World) acked(n *node, lsn int, uid uint64) {
+	w.checkRequired(n, lsn)
 	if n.rival() {
 		w.excuse(ExcuseSecondHistory) // see checkOneWritable
 		return
 	}
-	if w.truth.forced != 0 && n.pg.epoch < w.truth.forced {
-		return // announced as lost: it was written by a primary that a person gave up
-	}
 	a := ack{lsn, n.pg.wal[lsn-1].tl, uid, w.now}
+	if slices.ContainsFunc(w.truth.forced, func(f forcedFailover) bool { return n.pg.epoch < f.epoch && w.givenUp(f, a) }) {
+		return // by a primary that a person has deposed
+	}
 	w.truth.acks = append(w.truth.acks, a)
 	w.Cover.Acked++
-	w.checkAckLeftZone(n, lsn)
 	if w.calm {
 		w.truth.first++
 	}
 	r := w.state()
-	if !r.Electing() {
-		// Of one whose disk lied nothing is claimed, but that it does not allow clients.
-		if p := w.find(r.Primary.Node); p.pg.inc == r.Primary.Incarnation && !w.truth.liars[r.Primary] && !p.pg.holds(lsn, uid) {
-			w.fail("%s acknowledged %d, which the primary %s does not hold", n.id, lsn, p.id)
-		}
+	if !r.Electing() && w.lacks(r.Primary, a) {
+		w.fail("%s acknowledged %d, which the primary %s does not hold", n.id, lsn, r.Primary.Node)
 	}
 	w.quorums(r, w.truth.acks[len(w.truth.acks)-1:])
 }
@@ -89,22 +90,16 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 func (w *World) quorums(r cluster.ClusterState, acks []ack) {
 	need, ok := r.Quorum()
 	if !ok {
-		p := w.find(r.Primary.Node)
 		for _, a := range acks {
-			if p.pg.inc == r.Primary.Incarnation && p.pg.exists && !p.pg.holds(a.lsn, a.uid) && !w.truth.liars[r.Primary] {
-				w.fail("S is empty and %s lacks the acknowledged %d", p.id, a.lsn)
+			if w.lacks(r.Primary, a) {
+				w.fail("S is empty and %s lacks the acknowledged %d", r.Primary.Node, a.lsn)
 				return
 			}
 		}
 		return
 	}
 	for _, a := range acks {
-		lack := 0
-		for _, s := range r.S {
-			if n := w.find(s.Node); n.pg.exists && n.pg.inc == s.Incarnation && !w.truth.liars[s] && !n.pg.holds(a.lsn, a.uid) {
-				lack++
-			}
-		}
+		lack := w.lacking(r.S, a.lsn, a.uid, need)
 		if lack >= need {
 			w.fail("%d members of S lack the acknowledged record %d of timeline %d, and %d may promote", lack, a.lsn, a.tl, need)
 			return
@@ -144,7 +139,8 @@ func (w *World) stateChanged(e entry) {
 	}
 	if now.Epoch > old.Epoch && now.Electing() {
 		w.logf("state: epoch %d, an election", now.Epoch)
-		if len(now.S) == 0 && !w.sch.forcing() {
+		_, forced := w.consentFor(now.Epoch)
+		if len(now.S) == 0 && !forced {
 			w.fail("an election began although S is empty")
 		}
 	}
@@ -165,23 +161,19 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 			w.fail("the election of epoch %d rests on a report of %s from epoch %d", old.Epoch, r.Member.Node, r.Epoch)
 		}
 	}
-	x := w.find(now.Primary.Node)
-	if x.pg.inc != now.Primary.Incarnation || !x.pg.exists {
-		return // it was wiped meanwhile: the next election will see
-	}
-	if w.truth.liars[now.Primary] {
-		return // its disk lost what it had reported: it must not allow clients, and clientsAllowed checks that
-	}
-	forced := len(now.S) == 0 && len(old.S) > 0 || len(old.S) == 0
-	if forced && w.sch.forcing() {
-		w.forgive(now, x)
-		return
+	last := now.Chain[len(now.Chain)-1]
+	forced := last.Forced && last.Epoch == now.Named
+	if forced {
+		w.forgive(now)
 	}
 	for _, a := range w.truth.acks {
-		if !x.pg.holds(a.lsn, a.uid) {
-			w.fail("%s is named in epoch %d and lacks the acknowledged record %d of timeline %d", x.id, now.Named, a.lsn, a.tl)
+		if w.lacks(now.Primary, a) { // if its disk has lost the record, clientsAllowed checks that it does not serve
+			w.fail("%s is named in epoch %d and lacks the acknowledged record %d of timeline %d", now.Primary.Node, now.Named, a.lsn, a.tl)
 			return
 		}
+	}
+	if forced {
+		return // a member that cannot be promoted may have reported more
 	}
 	w.checkSoundFirst(old, now, rest)
 	fork, ok := now.Fork()
@@ -193,23 +185,6 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 			w.fail("%s reported %d of epoch %d, beyond the fork %d", r.Member.Node, p.LSN, p.Epoch, fork)
 		}
 	}
-}
-
-// forgive drops the acknowledgements that a person gave up: those beyond what
-// was announced, and no others.
-func (w *World) forgive(now cluster.ClusterState, x *node) {
-	a := w.sch.announced
-	w.truth.forced = now.Named
-	var keep []ack
-	for _, k := range w.truth.acks {
-		switch {
-		case x.pg.holds(k.lsn, k.uid):
-			keep = append(keep, k)
-		case a != nil && (k.tl < a.Timeline || k.tl == a.Timeline && k.lsn <= int(a.LSN)):
-			w.fail("record %d of timeline %d is lost, announced was %d of %d", k.lsn, k.tl, a.LSN, a.Timeline)
-		}
-	}
-	w.truth.acks = keep
 }
 
 // checkSSN checks every SSN in force at the elected primary: within S and no
@@ -274,13 +249,7 @@ func (w *World) clientsAllowed(n *node) {
 	if p.recovery < 1 {
 		return
 	}
-	end := p.recovery
-	lack := 0
-	for _, s := range r.S {
-		if m := w.find(s.Node); m.pg.exists && m.pg.inc == s.Incarnation && !w.truth.liars[s] && !m.pg.holds(end, p.wal[end-1].uid) {
-			lack++
-		}
-	}
+	lack := w.lacking(r.S, p.recovery, p.wal[p.recovery-1].uid, need)
 	if lack >= need {
 		w.fail("%s lets clients read what only it holds: %d members of S lack the end of its recovery", n.id, lack)
 	}

@@ -240,7 +240,12 @@ func (w *World) checkKeepsOldData(n *node, replaced bool) {
 
 // checkUpgradeEnds checks that an upgrade finishes or rolls back after the faults.
 func (w *World) checkUpgradeEnds() {
-	for end := w.now + calmLimit; w.broken == "" && w.state().Upgrade.Active() && w.canWrite(); w.until(w.now + 500) {
+	for end := w.now + calmLimit; w.broken == "" && w.state().Upgrade.Active(); w.until(w.now + 500) {
+		e := w.outageExcuse()
+		if e != "" {
+			w.excuse(e)
+			return
+		}
 		if w.now >= end {
 			w.fail("the upgrade stays in phase %s although faults are over: %s", w.state().Upgrade.Phase, w.why())
 		}

@@ -170,6 +170,7 @@ type node struct {
 	reported cluster.Epoch // the last election to which it has sent its position
 
 	up          bool
+	destroyed   bool // it never gets power again
 	boot        uint64
 	frozen      bool // everything on the host stands still
 	agentFrozen bool

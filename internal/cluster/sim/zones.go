@@ -34,17 +34,6 @@ func (n *node) wholeZone() []*node {
 	return slices.DeleteFunc(slices.Clone(n.w.nodes), func(o *node) bool { return o.zone() != n.zone() })
 }
 
-// checkAckLeftZone checks that in mode required a standby in another zone has flushed each
-// acknowledged commit. A cluster that was confined to one zone is exempt.
-func (w *World) checkAckLeftZone(n *node, lsn int) {
-	if w.sch.Zones == "" || slices.ContainsFunc(n.pg.senders, func(s *sender) bool { return s.flush >= lsn && w.nodes[s.from].zone() != n.zone() }) {
-		return
-	}
-	if !slices.ContainsFunc(w.raft.committed, func(e entry) bool { return e.reg.Mode != cluster.Required || !e.reg.SpansZones() }) {
-		w.fail("%s acknowledged %d, which no standby outside zone %s has flushed", n.id, lsn, n.zone())
-	}
-}
-
 // checkZonesRestored checks, in both modes, that after the faults a promotion quorum would again
 // survive the loss of the primary's zone.
 func (w *World) checkZonesRestored() {
