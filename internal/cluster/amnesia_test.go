@@ -29,3 +29,20 @@ func TestAmnesiacAlarmEnds(t *testing.T) {
 		}
 	}
 }
+
+// The leader of an election hands the Raft leadership to the new primary, long before a rebuild.
+func TestFormerLeaderEndsAmnesiacAlarm(t *testing.T) {
+	b := Member{Node: "b", Incarnation: 1}
+	state := ClusterState{Epoch: 2, Named: 2, Nodes: []Node{{ID: "b"}}, S: []Member{b}}
+	m := &machine{State: State{known: true, cluster: state, amnesiacs: []Member{b}, amnesiaAt: 2 * amnesiaShown, now: 2*amnesiaShown + time.Minute}}
+	m.peers = []peer{{id: "b", heard: true, heardAt: m.now, hb: Heartbeat{Member: b}}}
+	m.electStep()
+	if len(m.out) != 0 {
+		t.Errorf("a minute after the election, the effects are %v", m.out)
+	}
+	m.peers[0].hb.Member.Incarnation++
+	m.electStep()
+	if len(m.out) != 1 || m.out[0] != (Alarm{Kind: AlarmAmnesiac, Resolved: true}) {
+		t.Errorf("after the rebuild, the effects are %v", m.out)
+	}
+}

@@ -113,16 +113,19 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 		c.need = max(1, c.need-1)
 	}
 	var lost []string
-	m.amnesiacs = nil
+	var amnesiacs []Member
 	for _, h := range all {
 		switch {
 		case !m.counts(h.Member):
 		case h.lost:
 			m.mark(MarkAmnesiac)
-			lost, m.amnesiacs = append(lost, string(h.Member.Node)), append(m.amnesiacs, h.Member)
+			lost, amnesiacs = append(lost, string(h.Member.Node)), append(amnesiacs, h.Member)
 		case h.common > 0:
 			c.counted++
 		}
+	}
+	if len(amnesiacs) > 0 {
+		m.amnesiacs, m.amnesiaAt = amnesiacs, m.now
 	}
 	m.alarmf(AlarmAmnesiac, len(lost) > 0, "lost flushed WAL (disk ignores fsync, or a snapshot was restored): ", strings.Join(lost, ", "))
 	if r, ok := m.mayRename(all, hint); ok {

@@ -207,6 +207,8 @@ type Alarm struct {
 	Kind AlarmKind
 	On   bool
 	Text string
+	// Resolved tells the end of AlarmAmnesiac's cause from the end of this node's part in the election.
+	Resolved bool
 }
 
 // Answer replies to a Command.

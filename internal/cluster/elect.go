@@ -33,20 +33,25 @@ type election struct {
 const amnesiaShown = time.Hour
 
 // endAmnesia ends the alarm once each member that lost WAL was rebuilt, removed or has caught up.
+// The agent still shows the alarm after this node has lost the Raft leadership, so a follower ends it too.
 func (m *machine) endAmnesia() {
 	unresolved := func(x Member) bool {
 		_, member := m.cluster.Node(x.Node)
 		hb, heard := m.latest(x.Node)
 		rebuilt := heard && hb.Member.Incarnation != 0 && hb.Member != x
-		return member && !rebuilt && (!m.cluster.InS(x) || m.now-m.elect.named < amnesiaShown)
+		return member && !rebuilt && (!m.cluster.InS(x) || m.now-m.amnesiaAt < amnesiaShown)
 	}
 	if len(m.amnesiacs) > 0 && !slices.ContainsFunc(m.amnesiacs, unresolved) {
 		m.amnesiacs = nil
-		m.alarm(AlarmAmnesiac, false, "")
+		m.alarms &^= 1 << AlarmAmnesiac
+		m.emit(Alarm{Kind: AlarmAmnesiac, Resolved: true})
 	}
 }
 
 func (m *machine) electStep() {
+	if m.known && !m.cluster.Electing() {
+		m.endAmnesia()
+	}
 	if !m.leader || !m.ready || !m.known {
 		return
 	}
@@ -63,7 +68,6 @@ func (m *machine) electStep() {
 		}
 		m.alarm(AlarmNoPromotion, false, "")
 	}
-	m.endAmnesia()
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
 	case m.elect.force != nil && m.elect.forceFor == m.cluster.Epoch+1:

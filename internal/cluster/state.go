@@ -78,7 +78,8 @@ type State struct {
 	follow    following
 	rec       recruiting
 	elect     election
-	amnesiacs []Member // whom AlarmAmnesiac names
+	amnesiacs []Member // whom AlarmAmnesiac named at amnesiaAt
+	amnesiaAt time.Duration
 	streak    electionStreak
 	restart   standbyRestart
 

@@ -233,7 +233,7 @@ func (o *Observations) RecordAlarm(x cluster.Alarm) {
 		o.alarms[kind] = x.Text
 		delete(o.cleared, kind)
 		o.log.Warn("alarm", "kind", kind, "text", x.Text)
-	case x.Kind == cluster.AlarmAmnesiac: // the core clears it after the election, but an operator must see it
+	case x.Kind == cluster.AlarmAmnesiac && !x.Resolved: // the core clears it after the election, but an operator must see it
 		o.cleared[kind] = time.Now()
 	default:
 		delete(o.alarms, kind)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // TestFailedRebuild: why a directory could not be copied is told as a warning, once,
@@ -44,5 +45,19 @@ func TestFailedRebuild(t *testing.T) {
 	a.RecordEvent(cluster.PostgresSeen{Postgres: cluster.Postgres{Exists: true, Upstream: "a"}})
 	if f := a.Latest().Failed; f != nil {
 		t.Errorf("while it streams: %+v", f)
+	}
+}
+
+func TestAmnesiacAlarmEndsWithItsCause(t *testing.T) {
+	log := slog.New(slog.DiscardHandler)
+	o := New("", t.TempDir(), alarm.NewBoard(log), log)
+	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac, On: true, Text: "b"})
+	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac})
+	if o.ActiveAlarms()["amnesiac"] == "" {
+		t.Error("the alarm ended with the Raft leadership")
+	}
+	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac, Resolved: true})
+	if text := o.ActiveAlarms()["amnesiac"]; text != "" {
+		t.Errorf("the alarm is up after the rebuild: %s", text)
 	}
 }
