@@ -7,7 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
+	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -111,7 +113,7 @@ func (h *history) leftSlots(m *member) error {
 
 // listLeftFiles prints scratch files, and staging directories beside the data directory and in the
 // tablespaces. A tablespace that the agent has put on the data disk may be in use, or dropped and empty.
-const listLeftFiles = `ls -A /tmp
+const listLeftFiles = `find /tmp -mindepth 1
 find "$1" -maxdepth 3 \( -name '*.holdfast-*' -o -name 'holdfast-new*' \) -prune -print | while read -r dir; do
 	case $dir in *.holdfast-tablespace-*)
 		if [ -z "$(ls -A "$dir")" ] || readlink "$1"/pg/pg_tblspc/* | grep -qxF "$dir"; then continue; fi
@@ -121,10 +123,25 @@ done`
 
 func (h *history) leftFiles(m *member) error {
 	out, err := h.shell(m, listLeftFiles, m.DataDir())
-	if out != "" {
-		return fmt.Errorf("%s has the files %q", m.Name(), strings.Fields(out))
+	left := withoutProgram(strings.FieldsFunc(out, func(r rune) bool { return r == '\n' }), h.binary)
+	if len(left) > 0 {
+		return fmt.Errorf("%s has the files %q", m.Name(), left)
 	}
 	return err
+}
+
+// withoutProgram leaves out the program and the directories above it. The lab mounts the program on each
+// host at the path that it has on this machine, which may be in /tmp.
+func withoutProgram(paths []string, program string) []string {
+	return slices.DeleteFunc(paths, func(p string) bool { return strings.HasPrefix(filepath.Clean(program)+"/", p+"/") })
+}
+
+func TestProgramIsNoLeftover(t *testing.T) {
+	found := []string{"/tmp/clone", "/tmp/clone/bin", "/tmp/clone/bin/holdfast", "/tmp/clone/bin/hold", "/tmp/clone/scratch", "/tmp/c"}
+	got := withoutProgram(slices.Clone(found), "/tmp/clone/bin/holdfast")
+	if !slices.Equal(got, found[3:]) {
+		t.Errorf("the leftovers are %q", got)
+	}
 }
 
 // About twice what an idle agent of four members, and an idle proxy, have open.
