@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/standstill"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -28,15 +29,21 @@ import (
 
 const clock = "15:04:05.000"
 
+// program is the holdfast under test. The zero value is this checkout's build.
+type program struct {
+	binary string
+	bug    mutation.Mutation
+}
+
 // history is one cluster, its clients, and what they have been told.
 type history struct {
 	*site
-	binary string
-	t      *testing.T
-	ctx    context.Context
-	stop   context.CancelCauseFunc
-	dir    string // has the logs
-	log    *os.File
+	program
+	t    *testing.T
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	dir  string // has the logs
+	log  *os.File
 
 	server             *s3test.Server
 	store, steadyStore *s3test.Hosted // the cluster uses the first
@@ -65,11 +72,10 @@ type history struct {
 // resultsDir holds the logs of each failed history.
 const resultsDir = "../../../.test-results/history"
 
-// play runs the steps on a new cluster, by default of this checkout's build. It returns how many
-// passed, and the failure with its evidence.
-func play(t *testing.T, binary string, steps []step) (passed int, f *failure) {
+// play runs the steps on a new cluster. It returns how many passed, and the failure with its evidence.
+func play(t *testing.T, p program, steps []step) (passed int, f *failure) {
 	skipWithoutLab(t)
-	h := newHistory(t, binary, steps)
+	h := newHistory(t, p, steps)
 	stood := standstill.Watch(t)
 	f = catch(func() {
 		h.logf("steps: %s", formatSteps(steps))
@@ -105,8 +111,11 @@ func skipWithoutLab(t *testing.T) {
 	}
 }
 
-func newHistory(t *testing.T, binary string, steps []step) *history {
-	h := &history{t: t, binary: cmp.Or(binary, testbin.Build(t)), server: s3test.Start(t), failovers: map[uint64]time.Time{}}
+func newHistory(t *testing.T, p program, steps []step) *history {
+	if p.binary == "" {
+		p.binary = testbin.Build(t)
+	}
+	h := &history{t: t, program: p, server: s3test.Start(t), failovers: map[uint64]time.Time{}}
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
 	h.store, h.steadyStore = h.server.Hosted(t, drawStore(steps)), h.server.Hosted(t, s3test.Behaviour{})
@@ -184,7 +193,7 @@ func (h *history) keepEvidence() {
 			"postgres.log": "cat state/postgres.log",
 			"status.txt":   "holdfast status --verbose; holdfast status --json; ls -l . pg state",
 		} {
-			out, _ := m.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", script}, Env: environment(m)})
+			out, _ := m.Run(ctx, place.Cmd{Path: "/bin/sh", Args: []string{"-c", script}, Env: h.environment(m)})
 			save(m.Name()+"-"+name, out)
 		}
 	})

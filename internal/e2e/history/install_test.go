@@ -143,7 +143,7 @@ func (h *history) resetProxy() {
 func (h *history) launchProxy() {
 	log := h.logFile("proxy.log")
 	var err error
-	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: currentBuild, Dir: "/tmp/proxy", Env: environment(h.client), Stdout: log, Stderr: log,
+	h.proxy, err = h.client.Start(h.ctx, place.Cmd{Path: currentBuild, Dir: "/tmp/proxy", Env: h.environment(h.client), Stdout: log, Stderr: log,
 		Args: []string{"proxy", "--config", "proxy.yaml", "--state", ".", "--pool", "--listen", "127.0.0.1:" + pooledPort, "--direct-listen", "127.0.0.1:" + unpooledPort}})
 	must(err)
 	h.await(recovery, "the proxy", func() error { _, err := h.query(h.pooledLogin(appDatabase), "SELECT 1"); return err })

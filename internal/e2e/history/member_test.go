@@ -53,7 +53,7 @@ func (m *member) boot() {
 
 // startAgent needs m.mu.
 func (m *member) startAgent() error {
-	p, err := m.Start(m.h.ctx, place.Cmd{Path: m.binary, Args: []string{"node", "--config", m.etc("node.yaml")}, Env: environment(m), Stdout: m.log, Stderr: m.log})
+	p, err := m.Start(m.h.ctx, place.Cmd{Path: m.binary, Args: []string{"node", "--config", m.etc("node.yaml")}, Env: m.h.environment(m), Stdout: m.log, Stderr: m.log})
 	if err != nil {
 		return err
 	}

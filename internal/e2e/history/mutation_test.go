@@ -11,9 +11,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestOraclesCatchMutations builds holdfast with one deliberate bug at a time.
+// TestOraclesCatchMutations runs holdfast with one deliberate bug at a time.
 func TestOraclesCatchMutations(t *testing.T) {
 	testenv.SkipUnlessLong(t)
+	skipWithoutLab(t)
+	binary := buildWithMutations(t)
 	for _, c := range []struct {
 		bug      mutation.Mutation
 		steps    string
@@ -29,7 +31,8 @@ func TestOraclesCatchMutations(t *testing.T) {
 		{mutation.ProxyLeaksDescriptors, "query-storm/2", tidiness, "the proxy has"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
-			_, f := play(t, buildWith(t, c.bug), mustParse(t, c.steps))
+			t.Parallel()
+			_, f := play(t, program{binary, c.bug}, mustParse(t, c.steps))
 			if f == nil {
 				t.Fatal("no oracle caught it")
 			}
@@ -42,13 +45,12 @@ func TestOraclesCatchMutations(t *testing.T) {
 	}
 }
 
-func buildWith(t *testing.T, bug mutation.Mutation) string {
-	const module = "github.com/holdfast-db/holdfast"
-	program := filepath.Join(buildDir(t), "holdfast")
-	build := exec.Command("go", "build", "-tags", "mutations", "-ldflags", "-s -w -X "+module+"/internal/sys/mutation.chosen="+string(bug), "-o", program, module+"/cmd/holdfast")
+func buildWithMutations(t *testing.T) string {
+	binary := filepath.Join(buildDir(t), "holdfast")
+	build := exec.Command("go", "build", "-tags", "mutations", "-ldflags", "-s -w", "-o", binary, "github.com/holdfast-db/holdfast/cmd/holdfast")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build with %s: %v\n%s", bug, err, out)
+		t.Fatalf("build with the mutations: %v\n%s", err, out)
 	}
-	return program
+	return binary
 }

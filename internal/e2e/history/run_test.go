@@ -50,7 +50,10 @@ func init() {
 func TestTours(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for _, name := range slices.Sorted(maps.Keys(tours)) {
-		t.Run(name, func(t *testing.T) { replay(t, tours[name]) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			replay(t, tours[name])
+		})
 	}
 }
 
@@ -78,7 +81,7 @@ func mustParse(t *testing.T, text string) []step {
 }
 
 func replay(t *testing.T, text string) {
-	if _, f := play(t, "", mustParse(t, text)); f != nil {
+	if _, f := play(t, program{}, mustParse(t, text)); f != nil {
 		t.Error(f)
 	}
 }
@@ -88,7 +91,10 @@ const historyLength = 10
 // TestHistories replays HOLDFAST_HISTORY_STEPS. Otherwise it draws histories for HOLDFAST_HISTORY_MINUTES,
 // and at least one, from HOLDFAST_HISTORY_SEED or a new seed on.
 func TestHistories(t *testing.T) {
-	testenv.SkipUnlessLong(t)
+	asked := cmp.Or(os.Getenv("HOLDFAST_HISTORY_STEPS"), os.Getenv("HOLDFAST_HISTORY_MINUTES"), os.Getenv("HOLDFAST_HISTORY_SEED")) != ""
+	if !asked && !testenv.Soak() {
+		testenv.SkipFor(t, testenv.LongSuite, "draws new seeds: run `make history` or `make soak`")
+	}
 	if text := os.Getenv("HOLDFAST_HISTORY_STEPS"); text != "" {
 		replay(t, text)
 		return
@@ -106,7 +112,7 @@ func TestHistories(t *testing.T) {
 	for seed := number("HOLDFAST_HISTORY_SEED", rand.Uint64N(1e9)); ; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			steps := generate(seed, historyLength)
-			passed, f := play(t, "", steps)
+			passed, f := play(t, program{}, steps)
 			if r.add(seed, steps[:min(passed+1, len(steps))], f); f != nil {
 				t.Errorf("seed %d: %v", seed, f)
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 const (
@@ -160,7 +161,7 @@ func (h *history) run(on place.Host, program string, args ...string) (string, er
 	ctx, cancel := context.WithTimeout(h.ctx, 2*patience)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	_, err := on.Run(ctx, place.Cmd{Path: program, Args: args, Dir: "/tmp", Env: environment(on), Stdout: &stdout, Stderr: &stderr})
+	_, err := on.Run(ctx, place.Cmd{Path: program, Args: args, Dir: "/tmp", Env: h.environment(on), Stdout: &stdout, Stderr: &stderr})
 	if err != nil {
 		err = fmt.Errorf("%s %q on %s: %w\n%s%s", path.Base(program), args, on.Name(), err, &stdout, &stderr)
 	}
@@ -172,8 +173,8 @@ func (h *history) shell(on place.Host, script string, args ...string) (string, e
 	return h.run(on, "/bin/sh", append([]string{"-ec", script, "sh"}, args...)...)
 }
 
-func environment(on place.Host) []string {
-	env := []string{"AWS_EC2_METADATA_DISABLED=true", "PGPASSWORD=" + password}
+func (h *history) environment(on place.Host) []string {
+	env := []string{"AWS_EC2_METADATA_DISABLED=true", "PGPASSWORD=" + password, mutation.Env + "=" + string(h.bug)}
 	if on.DataDir() != "" {
 		env = append(env, "HOLDFAST_CONFIG="+on.DataDir()+"/etc/node.yaml")
 	}

@@ -1,7 +1,10 @@
 // Package mutation names the deliberate bugs that the oracles of e2e/history must detect. A build
-// has one only with the tag "mutations" and -ldflags "-X PACKAGE.chosen=NAME". Otherwise the
+// has them only with the tag "mutations", and the variable Env then chooses one. Otherwise the
 // compiler removes their branches. The simulator's bugs are in package cluster.
 package mutation
+
+// Env names the environment variable that holds the active Mutation.
+const Env = "HOLDFAST_MUTATION"
 
 // Mutation is a deliberate bug.
 type Mutation string

@@ -2,5 +2,6 @@
 
 package mutation
 
-// chosen is set by the linker.
-var chosen string
+import "os"
+
+var chosen = os.Getenv(Env)
