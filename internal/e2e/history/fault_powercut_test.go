@@ -13,8 +13,11 @@ var _ = register(operation{name: "power-cut", kind: fault, weight: 5, anyRelease
 	return a.on.boot
 }})
 
-// power-cut-two leaves no majority.
+// power-cut-two leaves no majority, except of five members.
 var _ = register(operation{name: "power-cut-two", kind: fault, roles: standbysOnly, anyRelease: true, tells: []string{"no-majority"}, run: func(a *act) func() {
+	if len(a.members()) == 5 {
+		a.tells = []string{"member-down"}
+	}
 	p := a.primary()
 	lost := []*member{p, a.on}
 	if p == a.on {

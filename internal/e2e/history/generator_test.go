@@ -2,24 +2,32 @@ package history
 
 import (
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"testing"
 )
 
 // The generator's odds.
 const (
-	calmShare    = 0.25 // of the histories have no fault, so that no warning is excused
-	releaseShare = 0.3  // of the histories start on an earlier release
-	pairShare    = 0.5  // of the steps have two actions
-	lastingShare = 0.25 // of the actions that can last until they are told
-	variants     = 10_000
+	calmShare     = 0.25 // of the histories have no fault, so that no warning is excused
+	releaseShare  = 0.3  // of the histories start on an earlier release
+	requiredShare = 0.3  // of the histories start in mode required
+	fiveShare     = 0.2  // of the histories start with five members
+	pairShare     = 0.5  // of the steps have two actions
+	lastingShare  = 0.25 // of the actions that can last until they are told
+	variants      = 10_000
 )
 
 // generate draws a history. It depends only on its arguments and on the set of operations.
-func generate(seed uint64, length int) (steps []step) {
+func generate(seed uint64, length int) scenario {
 	random := rand.New(rand.NewPCG(seed, 0))
 	calm, fromRelease := random.Float64() < calmShare, random.Float64() < releaseShare
-	for now := (shape{members: initialMembers}); now.steps < length; {
+	drawn := scenario{start: defaultStart}
+	drawn.start.required = random.Float64() < requiredShare
+	if random.Float64() < fiveShare {
+		drawn.start.members = maxMembers
+	}
+	for now := drawn.start.shape(); now.steps < length; {
 		possible := func(op *operation) bool { return op.allowed(now) && (op.kind != fault || !calm) }
 		startsOnRelease := fromRelease && now.steps == 0
 		first, _ := drawAction(random, func(op *operation) bool { return possible(op) && (op.release != "") == startsOnRelease })
@@ -33,9 +41,9 @@ func generate(seed uint64, length int) (steps []step) {
 			}
 		}
 		now.apply(s)
-		steps = append(steps, s)
+		drawn.steps = append(drawn.steps, s)
 	}
-	return steps
+	return drawn
 }
 
 func drawAction(random *rand.Rand, possible func(*operation) bool) (a action, ok bool) {
@@ -58,19 +66,20 @@ func drawAction(random *rand.Rand, possible func(*operation) bool) (a action, ok
 func TestGeneratedStepsReplay(t *testing.T) {
 	drawn := map[string]bool{}
 	for seed := range uint64(200) {
-		steps := generate(seed, historyLength)
-		text := formatSteps(steps)
-		parsed, err := parseSteps(text)
-		if err != nil || formatSteps(parsed) != text || formatSteps(generate(seed, historyLength)) != text {
-			t.Fatalf("seed %d drew %s, which is read as %s: %v", seed, text, formatSteps(parsed), err)
+		generated := generate(seed, historyLength)
+		text := generated.String()
+		parsed, err := parseScenario(text)
+		if err != nil || !reflect.DeepEqual(parsed, generated) || generate(seed, historyLength).String() != text {
+			t.Fatalf("seed %d drew %s, which is read as %s: %v", seed, text, parsed, err)
 		}
-		for _, s := range steps {
+		drawn[parsed.start.String()] = true
+		for _, s := range parsed.steps {
 			for _, a := range s.actions {
 				drawn[a.op.name] = true
 			}
 		}
 	}
-	for _, name := range operationNames() {
+	for _, name := range append(operationNames(), "start", "start/required", "start/5-members", "start/required/5-members") {
 		if !drawn[name] {
 			t.Errorf("%s is never drawn", name)
 		}
@@ -78,8 +87,12 @@ func TestGeneratedStepsReplay(t *testing.T) {
 }
 
 func TestInvalidStepsAreRefused(t *testing.T) {
-	for _, text := range []string{"nothing", "dump:nothing", "dump/lasting", "reinit/primary", "leave", "join+replace-host", "dump+switchover+reboot"} {
-		if _, err := parseSteps(text); err == nil {
+	for _, text := range []string{
+		"nothing", "dump:nothing", "dump/lasting", "reinit/primary", "leave", "join+replace-host", "dump+switchover+reboot",
+		"dump start", "start/5", "start/6-members", "start/pg", "start/5-members join", "start/pg13 major-upgrade",
+	} {
+		_, err := parseScenario(text)
+		if err == nil {
 			t.Errorf("%q was accepted", text)
 		}
 	}

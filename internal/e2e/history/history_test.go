@@ -39,11 +39,12 @@ type program struct {
 type history struct {
 	*site
 	program
-	t    *testing.T
-	ctx  context.Context
-	stop context.CancelCauseFunc
-	dir  string // has the logs
-	log  *os.File
+	start start
+	t     *testing.T
+	ctx   context.Context
+	stop  context.CancelCauseFunc
+	dir   string // has the logs
+	log   *os.File
 
 	server             *s3test.Server
 	store, steadyStore *s3test.Hosted // the cluster uses the first
@@ -73,17 +74,17 @@ type history struct {
 const resultsDir = "../../../.test-results/history"
 
 // play runs the steps on a new cluster. It returns how many passed, and the failure with its evidence.
-func play(t *testing.T, p program, steps []step) (passed int, f *failure) {
+func play(t *testing.T, p program, played scenario) (passed int, f *failure) {
 	skipWithoutLab(t)
-	h := newHistory(t, p, steps)
+	h := newHistory(t, p, played)
 	stood := standstill.Watch(t)
 	f = catch(func() {
-		h.logf("steps: %s", formatSteps(steps))
-		store := drawStore(steps)
+		h.logf("steps: %s", played)
+		store := drawStore(played.steps)
 		h.logf("bucket: %s a request, and %s for each old version that a listing passes", store.Latency, store.EntryCost)
 		h.bootstrap()
 		h.settle()
-		for _, s := range steps {
+		for _, s := range played.steps {
 			h.logf("step %d: %s", h.done+1, s)
 			h.perform(s)
 			h.done++
@@ -98,7 +99,7 @@ func play(t *testing.T, p program, steps []step) (passed int, f *failure) {
 	}
 	f.logs = h.dir
 	f.text += fmt.Sprintf("\nThe load average is %.1f, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
-		loadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, formatSteps(steps[:min(h.done+1, len(steps))]))
+		loadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, played.through(h.done))
 	fmt.Fprintln(h.log, f)
 	h.keepEvidence()
 	return h.done, f
@@ -111,22 +112,27 @@ func skipWithoutLab(t *testing.T) {
 	}
 }
 
-func newHistory(t *testing.T, p program, steps []step) *history {
+func newHistory(t *testing.T, p program, played scenario) *history {
 	if p.binary == "" {
 		p.binary = testbin.Build(t)
 	}
-	h := &history{t: t, program: p, server: s3test.Start(t), failovers: map[uint64]time.Time{}}
+	h := &history{t: t, program: p, start: played.start, server: s3test.Start(t), failovers: map[uint64]time.Time{}}
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
-	h.store, h.steadyStore = h.server.Hosted(t, drawStore(steps)), h.server.Hosted(t, s3test.Behaviour{})
+	h.store, h.steadyStore = h.server.Hosted(t, drawStore(played.steps)), h.server.Hosted(t, s3test.Behaviour{})
 	h.inbox = &inbox{log: h.logf}
 
 	start := installation{prefix: "pg"}
 	var err error
-	if start.pgBin, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR")); err != nil {
+	if h.start.major != 0 {
+		start.pgBin = testenv.PostgresMajor(t, h.start.major)
+	} else {
+		start.pgBin, err = postgres.FindBinDir(os.Getenv("HOLDFAST_PG_BINDIR"))
+	}
+	if err != nil {
 		t.Skip(err)
 	}
-	for _, s := range steps {
+	for _, s := range played.steps {
 		for _, a := range s.actions {
 			if start.release = cmp.Or(start.release, a.op.release); a.op == majorUpgrade {
 				h.newPGBin = testenv.PostgresMajor(t, newMajor)
@@ -203,7 +209,7 @@ func (h *history) keepEvidence() {
 func (h *history) perform(s step) {
 	var acts []*act
 	for _, a := range s.actions {
-		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant})
+		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant, tells: a.op.tells})
 	}
 	if s.actions[0].lasting && len(acts) == 1 {
 		h.awaitSilence()

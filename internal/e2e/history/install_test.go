@@ -16,8 +16,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
-const initialMembers = 3
-
 // installation is what decides the members' node.yaml.
 type installation struct {
 	release released.Release // empty once every member runs this checkout's build
@@ -44,21 +42,24 @@ func (h *history) bootstrap() {
 			profile = "default" // it has no other slow one
 		}
 	}
-	var nodes []string
-	for range initialMembers {
+	flags := []string{"--mode", "preferred"}
+	if h.start.required {
+		flags[1] = "required"
+	}
+	for range h.start.members {
 		m := h.newHost()
 		m.enlist()
 		m.binary = binary
-		nodes = append(nodes, "--node", m.Name()+"="+m.Addr())
+		flags = append(flags, "--node", m.Name()+"="+m.Addr())
 	}
 	a := h.members()[0]
 	_, err := h.run(h.client, binary, append([]string{"cluster", "init", clusterName, "--out", initDir, "--bin", h.installed().pgBin, "--profile", profile,
 		"--etc", a.DataDir() + "/etc", "--state", a.DataDir() + "/state", "--data", a.pgData(), "--run", a.RunDir() + "/hf",
-		"--hba", "host all all all scram-sha-256"}, nodes...)...)
+		"--hba", "host all all all scram-sha-256"}, flags...)...)
 	must(err)
 	each(h.members(), func(m *member) { must(h.install(m)); m.boot() })
 
-	h.awaitStatus(recovery, "a new cluster", func(s api.Status) bool { return s.Open && len(s.S) == initialMembers-1 })
+	h.awaitStatus(recovery, "a new cluster", func(s api.Status) bool { return s.Open && len(s.S) == h.start.members-1 })
 	first := h.primary()
 	_, err = h.run(first, h.pgProgram("psql"), "-X", "-v", "ON_ERROR_STOP=1", "-h", first.RunDir()+"/hf", "-U", "holdfast", "-d", "postgres",
 		"-c", "CREATE ROLE dba LOGIN SUPERUSER PASSWORD '"+password+"'", "-c", "CREATE ROLE app LOGIN CREATEDB PASSWORD '"+password+"'", "-c", "CREATE DATABASE app OWNER app")

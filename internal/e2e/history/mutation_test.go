@@ -29,6 +29,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 		{mutation.MessagesAreSentTwice, "node-yaml-typo/lasting", toldOnce, "want one message"},
 		{mutation.ArchiveOutageNeverEnds, "bucket-outage/5", recovery, "the verdict on restore is no"},
 		{mutation.ProxyLeaksDescriptors, "query-storm/2", tidiness, "the proxy has"},
+		{mutation.RequiredModeDegrades, "start/required fence-standbys", durability, "without a standby"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()

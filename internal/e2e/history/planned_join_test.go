@@ -6,8 +6,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-const maxMembers = 4
-
 var _ = register(operation{
 	name: "join", kind: planned, roles: primaryOnly, claims: membership | nodeYAML,
 	when:    func(s shape) bool { return s.members < maxMembers },

@@ -4,7 +4,7 @@ import "slices"
 
 var _ = register(operation{
 	name: "leave", kind: planned, stopsMember: true, weight: 6, claims: membership,
-	when:    func(s shape) bool { return s.members > initialMembers },
+	when:    func(s shape) bool { return s.members > minMembers },
 	reshape: func(s *shape) { s.members-- },
 	run:     func(a *act) func() { a.leave(a.on); return nil },
 })

@@ -10,8 +10,8 @@ const oldMajor, newMajor = 15, 18
 // major-upgrade is refused or rolled back beside some actions, and is then tried again.
 var majorUpgrade = register(operation{
 	name: "major-upgrade", kind: planned, stopsMember: true, weight: 2, claims: membership | nodeYAML | oldBackups | postgresVersion,
-	when:    func(s shape) bool { return !s.majorUpgraded },
-	reshape: func(s *shape) { s.majorUpgraded = true },
+	when:    func(s shape) bool { return s.major == 0 },
+	reshape: func(s *shape) { s.major = newMajor },
 	run: func(a *act) func() {
 		defer a.calendar.beginDowntime()()
 		a.try(func() error {

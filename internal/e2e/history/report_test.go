@@ -17,10 +17,10 @@ type report struct {
 	failures  []string
 }
 
-func (r *report) add(seed uint64, steps []step, f *failure) {
-	r.histories = append(r.histories, steps)
+func (r *report) add(seed uint64, played scenario, f *failure) {
+	r.histories = append(r.histories, played.steps)
 	if f != nil {
-		r.failures = append(r.failures, fmt.Sprintf("hour %d, seed %d, oracle %s: %s", 1+int(time.Since(r.began).Hours()), seed, f.oracle, formatSteps(steps)))
+		r.failures = append(r.failures, fmt.Sprintf("hour %d, seed %d, oracle %s: %s", 1+int(time.Since(r.began).Hours()), seed, f.oracle, played))
 	}
 }
 
@@ -69,7 +69,7 @@ func (r *report) print(t *testing.T) {
 }
 
 func TestUnmetPairs(t *testing.T) {
-	r := report{histories: [][]step{mustParse(t, "switchover+dump verify")}}
+	r := report{histories: [][]step{mustParse(t, "switchover+dump verify").steps}}
 	inStep, inHistory := r.unmet()
 	if slices.Contains(inStep, "dump+switchover") || !slices.Contains(inStep, "dump+verify") || slices.Contains(inStep, "join+replace-host") {
 		t.Errorf("never at once: %q", inStep)

@@ -22,23 +22,27 @@ func TestFixedHistory(t *testing.T) {
 }
 
 // tours have every operation at least once. Each lasts until it is told, if it can.
+// The oldest and the newest PostgreSQL each have one tour with crashes and one with backups.
 var tours = map[string]string{
 	"work": `dump migration/2 bulk-load mass-delete prepared-transaction:restore standby-report query-storm new-database new-role
 		object-setting tablespace alter-system:restore recycle-wal user-slot`,
-	"planned": `switchover reboot agent-restart rolling-restart config-set raise-limit:restore reinit cert-renew full-backup
+	"planned": `start/pg13 switchover reboot agent-restart rolling-restart config-set raise-limit:restore reinit cert-renew full-backup
 		incremental-backup verify branch prune:restore`,
-	"members":  "join:failover leave replace-host/standby import tablespace major-upgrade:restore",
-	"stops":    "fence/lasting cluster-stop/lasting",
-	"crashes":  "power-cut/5:restore power-cut-two power-cut-all:restore freeze/5 agent-freeze/5 agent-kill postgres-kill partition/15 disk-hang/6 lose-disk:failover",
+	"members": "join:failover leave replace-host/standby import tablespace major-upgrade:restore",
+	"stops":   "fence/lasting fence-standbys cluster-stop/lasting",
+	"crashes": `start/pg18 power-cut/5:restore power-cut-two power-cut-all:restore freeze/5 agent-freeze/5 agent-kill postgres-kill partition/15
+		disk-hang/6 lose-disk:failover`,
 	"mistakes": "kill-sessions promote-standby primary-limit:failover",
 	"hosts":    "power-cut/2/lasting power-cut-two/2/lasting freeze/standby/lasting partition/lasting",
 	"settings": "read-only/2/lasting node-yaml-typo/2/lasting postgres-conf-typo/lasting unreadable-file/lasting",
 	"sessions": "long-transaction/2/lasting many-connections/2/lasting vacuum-off/2/lasting",
-	"archive": `bucket-outage/2/lasting:restore bucket-throttle/3:restore incremental-backup damage-object/5:restore damage-object:restore verify
-		lose-tails/3:restore incremental-backup lose-full-backup:restore`,
-	"stalls": "bucket-stall/5:restore bucket-stall/lasting:restore",
-	"pages":  "tablespace damage-page/1:restore damage-page/standby/2",
-	"images": "revert-host revert-all:restore second-writer second-writer/1:restore",
+	"archive": `start/pg18 bucket-outage/2/lasting:restore bucket-throttle/3:restore incremental-backup damage-object/5:restore
+		damage-object:restore verify lose-tails/3:restore incremental-backup lose-full-backup:restore`,
+	"stalls":   "bucket-stall/5:restore bucket-stall/lasting:restore",
+	"pages":    "tablespace damage-page/1:restore damage-page/standby/2",
+	"images":   "revert-host revert-all:restore second-writer second-writer/1:restore",
+	"required": "start/required/pg13 fence-standbys power-cut/5:restore power-cut-two/5:failover power-cut-all switchover reinit",
+	"five":     "start/5-members power-cut/5:failover power-cut-two/lasting partition/15 leave:restore",
 }
 
 func init() {
@@ -60,7 +64,7 @@ func TestTours(t *testing.T) {
 func TestToursHaveEveryOperation(t *testing.T) {
 	missing := maps.Clone(operations)
 	for _, text := range tours {
-		for _, s := range mustParse(t, text) {
+		for _, s := range mustParse(t, text).steps {
 			for _, a := range s.actions {
 				delete(missing, a.op.name)
 			}
@@ -71,13 +75,13 @@ func TestToursHaveEveryOperation(t *testing.T) {
 	}
 }
 
-func mustParse(t *testing.T, text string) []step {
+func mustParse(t *testing.T, text string) scenario {
 	t.Helper()
-	steps, err := parseSteps(text)
+	s, err := parseScenario(text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return steps
+	return s
 }
 
 func replay(t *testing.T, text string) {
@@ -111,9 +115,10 @@ func TestHistories(t *testing.T) {
 	end := r.began.Add(time.Duration(number("HOLDFAST_HISTORY_MINUTES", 0)) * time.Minute)
 	for seed := number("HOLDFAST_HISTORY_SEED", rand.Uint64N(1e9)); ; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
-			steps := generate(seed, historyLength)
-			passed, f := play(t, program{}, steps)
-			if r.add(seed, steps[:min(passed+1, len(steps))], f); f != nil {
+			drawn := generate(seed, historyLength)
+			passed, f := play(t, program{}, drawn)
+			r.add(seed, drawn.through(passed), f)
+			if f != nil {
 				t.Errorf("seed %d: %v", seed, f)
 			}
 		})

@@ -51,9 +51,9 @@ const (
 
 // shape is what preconditions know. It follows from the steps alone, so a seed needs no cluster.
 type shape struct {
-	steps         int // so far
-	members       int
-	majorUpgraded bool
+	steps   int // so far
+	members int
+	major   int // of PostgreSQL; 0 is the machine's own
 }
 
 // operation is one thing that a history can do.
@@ -184,9 +184,8 @@ func formatSteps(steps []step) string {
 
 // parseSteps reads what formatSteps writes, and checks the preconditions. A step is
 // ACTION[+ACTION][:VERDICT], and an action is NAME[/ROLE][/VARIANT][/lasting].
-func parseSteps(text string) (steps []step, err error) {
-	now := shape{members: initialMembers}
-	for word := range strings.FieldsSeq(text) {
+func parseSteps(now shape, words []string) (steps []step, err error) {
+	for _, word := range words {
 		actions, tested, _ := strings.Cut(word, ":")
 		s := step{verdict: cmp.Or(verdict(tested), writesVerdict)}
 		if !slices.Contains(verdicts, s.verdict) {

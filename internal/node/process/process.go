@@ -32,6 +32,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // Options configure the agent.
@@ -240,7 +241,7 @@ func OwnSettings(c *config.Node) pgconf.Own {
 
 // ModeOf returns the replication mode in node.yaml. It applies only while there is no cluster state.
 func ModeOf(c *config.Node) cluster.Mode {
-	if c.Mode == config.ModeRequired {
+	if c.Mode == config.ModeRequired && !mutation.RequiredModeDegrades.Active() {
 		return cluster.Required
 	}
 	return cluster.Preferred

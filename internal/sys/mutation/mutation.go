@@ -18,6 +18,7 @@ const (
 	MessagesAreSentTwice      Mutation = "messages-are-sent-twice"
 	ArchiveOutageNeverEnds    Mutation = "archive-outage-never-ends"
 	ProxyLeaksDescriptors     Mutation = "proxy-leaks-descriptors"
+	RequiredModeDegrades      Mutation = "required-mode-degrades"
 )
 
 // Active reports whether this build has the bug.
