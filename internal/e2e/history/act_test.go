@@ -58,6 +58,7 @@ func (a *act) try(f func() error) {
 		case !a.disturbed() && (exitCode(err) != exitRefused || took > refusalLimit):
 			failf(quiet, "%s failed in a healthy cluster: %v", a.op.name, err)
 		}
+		a.excuse(repeatedCommand, a.op.name)
 	}
 }
 

@@ -90,15 +90,21 @@ func (c *calendar) addPooledError(p period, text string) {
 // noPrimary is the SQLSTATE that a proxy gives a client that it has held for too long.
 const noPrimary = "57P03"
 
-// unexcusedErrors returns the pooled client's errors that neither a fault nor the manual explains.
-func (c *calendar) unexcusedErrors() (all []string) {
+// errorsByExcuse returns the pooled client's errors. Those that neither a fault nor the manual
+// explains have the empty key.
+func (c *calendar) errorsByExcuse() map[excuse][]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	all := map[excuse][]string{}
 	for _, e := range c.pooledErrors {
-		named := strings.Contains(e.text, noPrimary) && slices.ContainsFunc(c.downtimes, e.overlaps)
-		if !named && !slices.ContainsFunc(c.troubles, e.overlaps) {
-			all = append(all, e.to.Format(clock)+" "+e.text)
+		var kind excuse
+		switch {
+		case strings.Contains(e.text, noPrimary) && slices.ContainsFunc(c.downtimes, e.overlaps):
+			kind = errorInDowntime
+		case slices.ContainsFunc(c.troubles, e.overlaps):
+			kind = errorInFault
 		}
+		all[kind] = append(all[kind], e.to.Format(clock)+" "+e.text)
 	}
 	return all
 }

@@ -47,6 +47,7 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 		failf(durability, "the archive of the reverted cluster: %v", err)
 	}
 	a.ledger.forgive(period{imaged, reverted})
+	a.excuse(lostWrites, "those since "+imaged.Format(clock))
 	a.points.giveUp(false)
 	a.reconfigure(func(i *installation) { i.prefix = a.unique("pg") })
 	a.awaitStatus(recovery, "the new archive", func(s api.Status) bool { return s.Archive.URL != url })

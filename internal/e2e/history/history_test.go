@@ -63,6 +63,7 @@ type history struct {
 	facts     facts
 	points    restorePoints
 	calendar  calendar
+	excuses   excuses
 	inbox     *inbox
 	failovers map[uint64]time.Time // by epoch
 	reverted  bool                 // all hosts have gone back to an image
@@ -73,12 +74,19 @@ type history struct {
 // resultsDir holds the logs of each failed history.
 const resultsDir = "../../../.test-results/history"
 
-// play runs the steps on a new cluster. It returns how many passed, and the failure with its evidence.
-func play(t *testing.T, p program, played scenario) (passed int, f *failure) {
+// outcome is how a history has ended.
+type outcome struct {
+	passed  int      // steps
+	failure *failure // with its evidence; nil if all held
+	excused []excuse
+}
+
+// play runs a scenario on a new cluster.
+func play(t *testing.T, p program, played scenario) outcome {
 	skipWithoutLab(t)
 	h := newHistory(t, p, played)
 	stood := standstill.Watch(t)
-	f = catch(func() {
+	f := catch(func() {
 		h.logf("steps: %s", played)
 		store := drawStore(played.steps)
 		h.logf("bucket: %s a request, and %s for each old version that a listing passes", store.Latency, store.EntryCost)
@@ -93,16 +101,17 @@ func play(t *testing.T, p program, played scenario) (passed int, f *failure) {
 	})
 	h.stop(errors.New("the history has ended"))
 	h.writers.Wait()
+	result := outcome{h.done, f, h.excuses.all()}
 	if f == nil {
 		t.Cleanup(func() { _ = os.RemoveAll(h.dir) })
-		return h.done, nil
+		return result
 	}
 	f.logs = h.dir
 	f.text += fmt.Sprintf("\nThe load average is %.1f, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
 		loadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, played.through(h.done))
 	fmt.Fprintln(h.log, f)
 	h.keepEvidence()
-	return h.done, f
+	return result
 }
 
 func skipWithoutLab(t *testing.T) {
@@ -120,7 +129,7 @@ func newHistory(t *testing.T, p program, played scenario) *history {
 	h.ctx, h.stop = context.WithCancelCause(t.Context())
 	h.writing, h.stopWriting = context.WithCancel(h.ctx)
 	h.store, h.steadyStore = h.server.Hosted(t, drawStore(played.steps)), h.server.Hosted(t, s3test.Behaviour{})
-	h.inbox = &inbox{log: h.logf}
+	h.inbox = &inbox{log: h.logf, excuse: h.excuse}
 
 	start := installation{prefix: "pg"}
 	var err error

@@ -13,7 +13,8 @@ import (
 
 // inbox is the webhook that receives the cluster's notifications.
 type inbox struct {
-	log func(format string, args ...any)
+	log    func(format string, args ...any)
+	excuse func(kind excuse, detail string)
 
 	mu       sync.Mutex
 	messages []message
@@ -41,7 +42,11 @@ func (in *inbox) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	open := in.open()
 	m.Events = slices.DeleteFunc(m.Events, func(e notify.PayloadEvent) bool {
 		_, counted := open[e.Key]
-		return e.Kind == overloaded && !counted && (e.State == notify.Resolved || machineIsOverloaded())
+		excused := e.Kind == overloaded && !counted && (e.State == notify.Resolved || machineIsOverloaded())
+		if excused {
+			in.excuse(alarmUp(overloaded), e.Text)
+		}
+		return excused
 	})
 	if len(m.Events) == 0 {
 		return

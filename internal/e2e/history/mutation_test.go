@@ -33,7 +33,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()
-			_, f := play(t, program{binary, c.bug}, mustParse(t, c.steps))
+			f := play(t, program{binary, c.bug}, mustParse(t, c.steps)).failure
 			if f == nil {
 				t.Fatal("no oracle caught it")
 			}

@@ -58,6 +58,7 @@ func (h *history) testIfGreen(v verdict) bool {
 			failf(honesty, "at %s, %s gave a green verdict on %s, but: %v", asked.Format(clock), s.Asked, v, err)
 		}
 		h.logf("the verdict on %s may be stale: %.300v", v, err)
+		h.excuse(staleVerdict, string(v))
 	}
 }
 

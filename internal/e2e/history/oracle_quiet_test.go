@@ -16,14 +16,22 @@ func (h *history) checkQuiet() {
 			if e.Cause != "" { // planned work may have begun what a later fault keeps up
 				seen.to = m.at
 			}
-			excused := h.calendar.troubled(seen) || e.Kind == "limits-inherited" && h.limitsDiffer.Load()
-			if e.Severity != notify.Info && e.State != notify.Resolved && !excused {
+			switch {
+			case e.Severity == notify.Info || e.State == notify.Resolved:
+			case h.calendar.troubled(seen):
+				h.excuse(warningInFault, e.Key)
+			case e.Kind == "limits-inherited" && h.limitsDiffer.Load():
+				h.excuse(alarmUp(e.Kind), e.Text)
+			default:
 				failf(quiet, "%s was seen at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
 			}
 		}
 	}
-	if failures := h.calendar.unexcusedErrors(); len(failures) > 0 {
-		failf(quiet, "without a fault, the pooled client got %q", failures)
+	for kind, failures := range h.calendar.errorsByExcuse() {
+		if kind == "" {
+			failf(quiet, "without a fault, the pooled client got %q", failures)
+		}
+		h.excuse(kind, failures[0])
 	}
 }
 

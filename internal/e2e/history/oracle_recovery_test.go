@@ -40,6 +40,11 @@ func (h *history) awaitHealthy() {
 		if up := alarms(s, trueAlarms()...); len(up) > 0 {
 			return fmt.Errorf("alarms are up: %q", up)
 		}
+		for _, m := range s.Members {
+			for kind, text := range m.Alarms {
+				h.excuse(alarmUp(kind), text)
+			}
+		}
 		return nil
 	})
 }

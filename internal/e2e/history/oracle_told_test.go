@@ -61,6 +61,7 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 	a.awaitHealthy()
 	a.awaitEnds()
 	if _, flaps := a.inbox.open()[key]; flaps || a.op.mayRepeat {
+		a.excuse(messagesNotCounted, key)
 		return
 	}
 	messages := slices.DeleteFunc(a.inbox.since(began), func(m message) bool { return a.hasOtherCause(m, began) })
@@ -125,6 +126,7 @@ func (a *act) hasOtherCause(m message, began time.Time) bool {
 			return false
 		}
 	}
+	a.excuse(unrelatedMessage, m.Title)
 	return true
 }
 

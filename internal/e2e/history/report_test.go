@@ -15,12 +15,15 @@ type report struct {
 	began     time.Time
 	histories [][]step // as far as each has run
 	failures  []string
+	excused   tally
 }
 
-func (r *report) add(seed uint64, played scenario, f *failure) {
+func (r *report) add(seed uint64, played scenario, result outcome) {
 	r.histories = append(r.histories, played.steps)
-	if f != nil {
-		r.failures = append(r.failures, fmt.Sprintf("hour %d, seed %d, oracle %s: %s", 1+int(time.Since(r.began).Hours()), seed, f.oracle, played))
+	r.excused.add(result.excused)
+	if result.failure != nil {
+		hour := 1 + int(time.Since(r.began).Hours())
+		r.failures = append(r.failures, fmt.Sprintf("hour %d, seed %d, oracle %s: %s", hour, seed, result.failure.oracle, played))
 	}
 }
 
@@ -66,6 +69,7 @@ func (r *report) print(t *testing.T) {
 	}
 	t.Logf("%d histories with %d steps in %s; %d failed\n%s\n%d pairs of operations never ran at once, and %d never in one history: see %s",
 		len(r.histories), len(slices.Concat(r.histories...)), time.Since(r.began).Round(time.Second), len(r.failures), strings.Join(r.failures, "\n"), len(inStep), len(inHistory), file)
+	t.Log(&r.excused)
 }
 
 func TestUnmetPairs(t *testing.T) {

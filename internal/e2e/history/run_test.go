@@ -53,10 +53,12 @@ func init() {
 
 func TestTours(t *testing.T) {
 	testenv.SkipUnlessLong(t)
+	var counted tally
+	t.Cleanup(func() { t.Log(&counted) })
 	for _, name := range slices.Sorted(maps.Keys(tours)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			replay(t, tours[name])
+			counted.add(replay(t, tours[name]))
 		})
 	}
 }
@@ -84,10 +86,16 @@ func mustParse(t *testing.T, text string) scenario {
 	return s
 }
 
-func replay(t *testing.T, text string) {
-	if _, f := play(t, program{}, mustParse(t, text)); f != nil {
-		t.Error(f)
+// replay plays a scenario that must pass, and logs and returns its excuses.
+func replay(t *testing.T, text string) []excuse {
+	result := play(t, program{}, mustParse(t, text))
+	if result.failure != nil {
+		t.Error(result.failure)
 	}
+	var counted tally
+	counted.add(result.excused)
+	t.Log(&counted)
+	return result.excused
 }
 
 const historyLength = 10
@@ -116,10 +124,10 @@ func TestHistories(t *testing.T) {
 	for seed := number("HOLDFAST_HISTORY_SEED", rand.Uint64N(1e9)); ; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			drawn := generate(seed, historyLength)
-			passed, f := play(t, program{}, drawn)
-			r.add(seed, drawn.through(passed), f)
-			if f != nil {
-				t.Errorf("seed %d: %v", seed, f)
+			result := play(t, program{}, drawn)
+			r.add(seed, drawn.through(result.passed), result)
+			if result.failure != nil {
+				t.Errorf("seed %d: %v", seed, result.failure)
 			}
 		})
 		if time.Now().After(end) {

@@ -13,7 +13,12 @@ var _ = register(operation{name: "standby-report", roles: standbysOnly, run: fun
 	a.try(func() error {
 		_, err := a.query(a.on.login(appRole, appDatabase), report)
 		const conflict = "40001"
-		if refused, ok := errors.AsType[*pgconn.PgError](err); !a.on.isMember() || ok && refused.Code == conflict {
+		refused, ok := errors.AsType[*pgconn.PgError](err)
+		if ok && refused.Code == conflict {
+			a.excuse(cancelledQuery, refused.Message)
+			return nil
+		}
+		if !a.on.isMember() {
 			return nil
 		}
 		return err
