@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/upgrade"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -238,6 +239,13 @@ func (l *eventLoop) do(e cluster.Effect) {
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
 			hb.Unready, hb.HandingOver = l.status.Unready(), l.obs.Latest().HandingOver
 			x.Message = hb
+		}
+		if mutation.StandbyUnderstatesWAL.Active() {
+			r, ok := x.Message.(cluster.Report)
+			if ok && r.Member != l.obs.Latest().ClusterState.Primary {
+				r.End--
+				x.Message = r
+			}
 		}
 		l.peers.Send(x.To, x.Message)
 	case cluster.ProbeLink:

@@ -14,6 +14,7 @@ var _ = register(operation{name: "revert-host", kind: fault, claims: aCopy | mem
 	a.awaitWrites()
 	a.fillSegments(a.pick(3))
 	a.on.revert(old)
+	a.admissions.admitRevert(a.on)
 	return a.on.boot
 }})
 
@@ -32,9 +33,12 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 	a.awaitArchived()
 	atRevert, _ := a.status()
 	each(a.members(), (*member).cutPower)
-	each(a.members(), func(m *member) { m.revert(images[m.Name()]) })
+	each(a.members(), func(m *member) {
+		m.revert(images[m.Name()])
+		a.admissions.admitRevert(m)
+	})
 	reverted := time.Now()
-	a.reverted = true
+	a.admissions.admit(archiveDiverged, "")
 	each(a.members(), (*member).boot)
 	if a.proxy != nil && atRevert.Epoch > atImage.Epoch {
 		a.resetProxy()
@@ -70,6 +74,6 @@ func (s *site) awaitRefusal() {
 		if s.Open && !s.Archive.LastUpload.IsZero() {
 			failf(durability, "%s has written to the archive of another history", s.Primary)
 		}
-		return s.Open && s.Archive.Error != "" && s.PrimaryAlarm("archive-diverged") != ""
+		return s.Open && s.Archive.Error != "" && s.PrimaryAlarm(archiveDiverged) != ""
 	})
 }

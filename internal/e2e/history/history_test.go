@@ -59,16 +59,16 @@ type history struct {
 	stopWriting context.CancelFunc
 	writers     sync.WaitGroup
 
-	ledger    ledger
-	facts     facts
-	points    restorePoints
-	calendar  calendar
-	excuses   excuses
-	inbox     *inbox
-	failovers map[uint64]time.Time // by epoch
-	reverted  bool                 // all hosts have gone back to an image
-	lastCalm  time.Time            // when the latest step without a fault ended
-	done      int                  // steps
+	ledger     ledger
+	facts      facts
+	points     restorePoints
+	calendar   calendar
+	admissions admissions
+	excuses    excuses
+	inbox      *inbox
+	failovers  map[uint64]time.Time // by epoch
+	lastCalm   time.Time            // when the latest step without a fault ended
+	done       int                  // steps
 }
 
 // resultsDir holds the logs of each failed history.
@@ -243,10 +243,11 @@ func (h *history) perform(s step) {
 
 // settle waits for a healthy cluster, and checks what must hold between steps.
 func (h *history) settle() {
-	h.awaitHealthy()
+	h.admissions.endStep(h.awaitHealthy())
 	h.awaitWrites()
 	h.calendar.endTrouble()
 	h.checkDurability()
+	h.checkLossInMessages()
 	h.checkQuiet()
 	h.markRestorePoint()
 }
@@ -334,5 +335,5 @@ func (h *history) finish() {
 	h.awaitEnds()
 	h.checkQuiet()
 	h.checkLeftovers()
-	h.checkNoFalseLoss()
+	h.checkLossInMessages()
 }

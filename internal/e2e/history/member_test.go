@@ -53,6 +53,9 @@ func (m *member) boot() {
 
 // startAgent needs m.mu.
 func (m *member) startAgent() error {
+	for _, other := range m.h.others(m) { // this agent cannot vouch for a former primary's last commits
+		m.h.admissions.admit(commitsInDoubt, other.Name())
+	}
 	p, err := m.Start(m.h.ctx, place.Cmd{Path: m.binary, Args: []string{"node", "--config", m.etc("node.yaml")}, Env: m.h.environment(m), Stdout: m.log, Stderr: m.log})
 	if err != nil {
 		return err

@@ -30,6 +30,8 @@ func TestOraclesCatchMutations(t *testing.T) {
 		{mutation.ArchiveOutageNeverEnds, "bucket-outage/5", recovery, "the verdict on restore is no"},
 		{mutation.ProxyLeaksDescriptors, "query-storm/2", tidiness, "the proxy has"},
 		{mutation.RequiredModeDegrades, "start/required fence-standbys", durability, "without a standby"},
+		{mutation.StandbyUnderstatesWAL, "power-cut/6", toldOnce, "the alarm amnesiac"},
+		{mutation.ColdStartReportsLoss, "revert-all", toldOnce, "the alarm archive-diverged"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()

@@ -11,7 +11,8 @@ import (
 )
 
 // lingeringAlarms report something that has happened, and end by themselves only after an hour.
-var lingeringAlarms = []string{"wait-cancelled", "amnesiac"}
+// checkLossAlarm decides whether amnesiac is true.
+var lingeringAlarms = []string{"wait-cancelled", amnesiac}
 
 // trueAlarms returns the alarms that a healthy cluster may rightly have.
 func trueAlarms() []string {
@@ -21,11 +22,11 @@ func trueAlarms() []string {
 	return lingeringAlarms
 }
 
-// awaitHealthy is oracle 5.
-func (h *history) awaitHealthy() {
+// awaitHealthy is oracle 5. It returns the healthy status.
+func (h *history) awaitHealthy() (s api.Status) {
 	h.sleep(time.Until(h.calendar.noticeDeadline()))
-	h.awaitWithHelp("a healthy cluster", func() error {
-		s, err := h.status()
+	h.awaitWithHelp("a healthy cluster", func() (err error) {
+		s, err = h.status()
 		if err != nil {
 			return err
 		}
@@ -47,6 +48,7 @@ func (h *history) awaitHealthy() {
 		}
 		return nil
 	})
+	return s
 }
 
 // replicates returns an error unless every member votes, and is the primary or its synchronous standby.

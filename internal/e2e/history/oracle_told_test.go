@@ -129,18 +129,3 @@ func (a *act) hasOtherCause(m message, began time.Time) bool {
 	a.excuse(unrelatedMessage, m.Title)
 	return true
 }
-
-// lossAlarms say that commits are lost, and ask a person to choose a history.
-var lossAlarms = []string{"archive-diverged", "commits-lost", "data-went-back", "data-set-aside"}
-
-// checkNoFalseLoss requires that no other fault was told as a loss.
-func (h *history) checkNoFalseLoss() {
-	for _, m := range h.inbox.all() {
-		claimsLoss := func(e notify.PayloadEvent) bool {
-			return e.State == notify.Firing && slices.Contains(lossAlarms, e.Kind)
-		}
-		if !h.reverted && slices.ContainsFunc(m.Events, claimsLoss) {
-			failf(toldOnce, "no commit was lost, but this was sent: %s", m)
-		}
-	}
-}

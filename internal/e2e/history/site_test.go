@@ -11,6 +11,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
@@ -115,10 +116,15 @@ func (s *site) member(name string) *member {
 }
 
 // status returns the best view that an agent has: with a writable primary, or else with a cluster state.
+// It fails the history if a view reports a loss that did not happen.
 func (s *site) status() (best api.Status, err error) {
 	err = errors.New("no agent knows the cluster state")
 	for _, m := range s.members() {
+		asked := time.Now()
 		view, viewErr := m.status()
+		if s == s.h.site { // the copies of second-writer have lost commits
+			s.h.checkLossInStatus(view, period{asked, time.Now()})
+		}
 		if viewErr != nil || !view.Known {
 			continue
 		}

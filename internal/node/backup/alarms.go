@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 var (
@@ -50,6 +51,9 @@ func (s *Service) raiseAlarms() {
 func (texts alarmTexts) excuseColdStart(t *term) {
 	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes) {
 		delete(texts, alarmUnrestorable)
+		if mutation.ColdStartReportsLoss.Active() && t != nil {
+			texts[alarmDiverged] = NotListed
+		}
 		if t != nil && time.Since(t.began) > FirstUploadWait {
 			texts[alarmArchive] = cmp.Or(texts[alarmArchive], NotListed)
 		}

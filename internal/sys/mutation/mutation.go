@@ -19,6 +19,8 @@ const (
 	ArchiveOutageNeverEnds    Mutation = "archive-outage-never-ends"
 	ProxyLeaksDescriptors     Mutation = "proxy-leaks-descriptors"
 	RequiredModeDegrades      Mutation = "required-mode-degrades"
+	StandbyUnderstatesWAL     Mutation = "standby-understates-wal"
+	ColdStartReportsLoss      Mutation = "cold-start-reports-loss"
 )
 
 // Active reports whether this build has the bug.
