@@ -32,6 +32,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 		{mutation.RequiredModeDegrades, "start/required fence-standbys", durability, "without a standby"},
 		{mutation.StandbyUnderstatesWAL, "power-cut/6", toldOnce, "the alarm amnesiac"},
 		{mutation.ColdStartReportsLoss, "revert-all", toldOnce, "the alarm archive-diverged"},
+		{mutation.DamageNeedsReinit, "damage-page/standby", recovery, "a healthy cluster"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()

@@ -2,7 +2,6 @@ package history
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -68,10 +67,15 @@ func (h *history) replicates(s api.Status) error {
 // selfHelp is how long a person lets the cluster try by itself.
 const selfHelp = 30 * time.Second
 
-// printedCommand matches the commands in status that lose no data and need no decision.
-var printedCommand = regexp.MustCompile("`holdfast ((?:acknowledge|reinit|restart|backup (?:create|verify))\\b[^`A-Z]*)`")
+// manualSteps has the command that the manual leaves to a person, for each alarm that a history can cause.
+// The cluster must end every other alarm by itself, whatever its text advises.
+var manualSteps = map[string]string{
+	commitsInDoubt:         "acknowledge commits-in-doubt",
+	"limits-inherited":     "restart",
+	"backup-verify-failed": "backup verify",
+}
 
-// awaitWithHelp waits for a condition. If that takes long, it runs the commands that status prints.
+// awaitWithHelp waits for a condition. If that takes long, it takes the manual steps that status prints.
 func (h *history) awaitWithHelp(what string, try func() error) {
 	err := h.poll(selfHelp, try)
 	if err == nil {
@@ -97,20 +101,24 @@ func (h *history) followStatus(followed map[string]bool) {
 		if m.Alarms["pages-replaced"] != "" { // oracles 1 and 6 check the tables, as its text asks
 			h.logf("as status says, removing the replaced pages on %s", m.Node)
 			h.member(m.Node).shell("rm -rf ../state/replaced-pages")
+			h.excuse(personHelped("pages-replaced"), m.Alarms["pages-replaced"])
 		}
-	}
-	for _, match := range printedCommand.FindAllStringSubmatch(strings.Join(alarms(s, trueAlarms()...), "\n"), -1) {
-		if command := match[1]; !followed[command] {
-			_, err := h.member(s.Asked).holdfast(confirmed(strings.Fields(command))...)
-			h.logf("as status says, ran `holdfast %s`: %v", command, err)
-			followed[command] = err == nil
+		for kind, command := range manualSteps {
+			text, key := m.Alarms[kind], kind+"/"+m.Node
+			if followed[key] || !strings.Contains(text, "`holdfast "+command+"`") {
+				continue
+			}
+			_, err := h.member(m.Node).holdfast(confirmed(strings.Fields(command))...)
+			h.logf("as status says, ran `holdfast %s` on %s: %v", command, m.Node, err)
+			h.excuse(personHelped(kind), text)
+			followed[key] = err == nil
 		}
 	}
 }
 
 // confirmed answers the question of a command that asks one.
 func confirmed(args []string) []string {
-	if slices.Contains([]string{"reinit", "restart", "switchover"}, args[0]) {
+	if slices.Contains([]string{"restart", "switchover"}, args[0]) {
 		return append(args, "--yes")
 	}
 	return args

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -392,6 +393,9 @@ func (s *Service) save() {
 func (s *Service) Pages() (p cluster.Pages) {
 	s.update(func(v *savedState) {
 		p = cluster.Pages{Of: v.Incarnation, Case: v.Case, Covers: v.Covers}
+		if mutation.DamageNeedsReinit.Active() {
+			p.Covers = nil
+		}
 		if len(v.Findings) > 0 {
 			p.Damage = v.Findings[0].Relation
 		} else if v.Overflow {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 var (
@@ -128,6 +129,9 @@ func (s *Service) raiseAlarms() {
 			parts = append(parts, "more relations are damaged")
 		}
 		damaged = fmt.Sprintf("damaged pages on %s: %s. `holdfast pages status` says what to do", s.Self, strings.Join(parts, "; "))
+		if mutation.DamageNeedsReinit.Active() {
+			damaged += fmt.Sprintf(", or run `holdfast reinit %s`", s.Self)
+		}
 	}
 	if st.Overdue {
 		overdue = "no page check has finished in time, so damage may go unnoticed: raise page_check.rate, and run `holdfast pages check`"

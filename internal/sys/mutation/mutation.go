@@ -21,6 +21,7 @@ const (
 	RequiredModeDegrades      Mutation = "required-mode-degrades"
 	StandbyUnderstatesWAL     Mutation = "standby-understates-wal"
 	ColdStartReportsLoss      Mutation = "cold-start-reports-loss"
+	DamageNeedsReinit         Mutation = "damage-needs-reinit"
 )
 
 // Active reports whether this build has the bug.
