@@ -80,6 +80,9 @@ func makePlan(ctx context.Context, c *archive.Catalog, o Options) (plan, error) 
 	case o.Target.Name != "" || o.Target.BeforeXID != 0:
 		stop, err = p.locateRecord(ctx)
 	}
+	if mutation.RestorePassesLostTarget.Active() && errors.Is(err, ErrUnreachable) {
+		stop, err = c.WAL.End, nil
+	}
 	if err != nil {
 		return plan{}, err
 	}

@@ -14,8 +14,10 @@ import (
 // damage-object deletes or truncates one of the newest objects of some kind.
 var _ = register(operation{name: "damage-object", kind: fault, weight: 4, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
 	part := choose(a, "base/", "wals/", "holdfast/tail/", "holdfast/checksums/", "holdfast/backups/", "holdfast/increments/", "holdfast/settings/", "holdfast/identity.json", ".history")
-	a.damageArchive(part, func(b bucket.Bucket, newestFirst []string) {
-		key := newestFirst[min(a.pick(6), len(newestFirst)-1)]
+	one := func(newestFirst []bucket.Object) []bucket.Object {
+		return newestFirst[min(a.pick(6), len(newestFirst)-1):][:1]
+	}
+	a.damageArchive(part, one, func(b bucket.Bucket, key string) {
 		truncate := choose(a, false, true)
 		if a.logf("damaging %s (truncated: %t)", key, truncate); !truncate {
 			must(b.Delete(a.ctx, key))
@@ -30,39 +32,43 @@ var _ = register(operation{name: "damage-object", kind: fault, weight: 4, roles:
 
 // lose-tails deletes the newest parts of the unfinished WAL segment.
 var _ = register(operation{name: "lose-tails", kind: fault, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
-	a.damageArchive("holdfast/tail/", func(b bucket.Bucket, newestFirst []string) {
-		must(b.Delete(a.ctx, newestFirst[:min(1+a.pick(8), len(newestFirst))]...))
-	})
+	some := func(newestFirst []bucket.Object) []bucket.Object {
+		return newestFirst[:min(1+a.pick(8), len(newestFirst))]
+	}
+	a.damageArchive("holdfast/tail/", some, func(b bucket.Bucket, key string) { must(b.Delete(a.ctx, key)) })
 	return nil
 }})
 
 // lose-full-backup deletes the newest full backup as barman does, which knows of no increments.
 var _ = register(operation{name: "lose-full-backup", kind: fault, roles: primaryOnly, claims: oldBackups, run: func(a *act) func() {
-	a.damageArchive("base/", func(b bucket.Bucket, newestFirst []string) {
-		must((&archive.Archive{Bucket: b}).DeleteBackup(a.ctx, strings.Split(newestFirst[0], "/")[1]))
+	newest := func(newestFirst []bucket.Object) []bucket.Object { return newestFirst[:1] }
+	a.damageArchive("base/", newest, func(b bucket.Bucket, key string) {
+		must((&archive.Archive{Bucket: b}).DeleteBackup(a.ctx, strings.Split(key, "/")[1]))
 	})
 	return nil
 }})
 
-// damageArchive calls damage with the keys that contain part, if there are any.
-func (a *act) damageArchive(part string, damage func(b bucket.Bucket, newestFirst []string)) {
+// damageArchive lets victims choose among the objects whose keys contain part, if there are any, and harms each.
+func (a *act) damageArchive(part string, victims func(newestFirst []bucket.Object) []bucket.Object, harm func(b bucket.Bucket, key string)) {
 	options := a.server.Options("")
 	options.URL = a.archiveURL()
 	b, err := bucket.Open(a.ctx, options)
 	must(err)
 	objects, err := b.List(a.ctx, "", "")
 	must(err)
-	var keys []string
+	var matching []bucket.Object
 	for _, o := range slices.Backward(objects) {
 		if strings.Contains(o.Key, part) {
-			keys = append(keys, o.Key)
+			matching = append(matching, o)
 		}
 	}
-	if len(keys) == 0 {
+	if len(matching) == 0 {
 		a.logf("the archive has no %s", part)
 		return
 	}
-	a.points.giveUp(true)
-	damage(b, keys)
+	for _, o := range victims(matching) {
+		a.points.addDamage(newDamage(o, objects))
+		harm(b, o.Key)
+	}
 	a.calendar.allowTimeToNotice()
 }

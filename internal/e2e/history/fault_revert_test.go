@@ -52,7 +52,8 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 	}
 	a.ledger.forgive(period{imaged, reverted})
 	a.excuse(lostWrites, "those since "+imaged.Format(clock))
-	a.points.giveUp(false)
+	a.giveUpPoints()
+	a.points.forgetDamage()
 	a.reconfigure(func(i *installation) { i.prefix = a.unique("pg") })
 	a.awaitStatus(recovery, "the new archive", func(s api.Status) bool { return s.Archive.URL != url })
 	return nil

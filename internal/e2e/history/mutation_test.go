@@ -33,6 +33,7 @@ func TestOraclesCatchMutations(t *testing.T) {
 		{mutation.StandbyUnderstatesWAL, "power-cut/6", toldOnce, "the alarm amnesiac"},
 		{mutation.ColdStartReportsLoss, "revert-all", toldOnce, "the alarm archive-diverged"},
 		{mutation.DamageNeedsReinit, "damage-page/standby", recovery, "a healthy cluster"},
+		{mutation.RestorePassesLostTarget, "lose-full-backup", honesty, "the data is wrong"},
 	} {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()

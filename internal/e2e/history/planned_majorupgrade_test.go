@@ -22,7 +22,8 @@ var majorUpgrade = register(operation{
 			_, err = a.command("upgrade", "--bin", a.newPGBin, "--yes")
 			return err
 		})
-		a.points.giveUp(false)
+		a.giveUpPoints()
+		a.points.forgetDamage()
 		a.reconfigure(func(i *installation) { i.pgBin = a.newPGBin })
 		return nil
 	},

@@ -10,13 +10,14 @@ const exitDamaged = 3
 
 var printedRemedy = regexp.MustCompile("`holdfast (backup [^`]+)`")
 
-// verify may fail only after objects were damaged. Its printed steps must then make it pass.
+// verify may fail only for objects that were damaged. Its printed steps must then make it pass.
 var _ = register(operation{name: "verify", kind: planned, run: func(a *act) func() {
 	verify := []string{"backup", "verify", "--scratch", "/tmp"}
 	var remedies [][]string
 	a.try(func() error {
 		out, err := a.command(verify...)
-		if _, damaged := a.points.list(); damaged && exitCode(err) == exitDamaged {
+		if a.points.damaged().explain(err) {
+			a.excuse(failedVerification, out)
 			remedies = printedRemedy.FindAllStringSubmatch(out, -1)
 			return nil
 		}
@@ -25,10 +26,12 @@ var _ = register(operation{name: "verify", kind: planned, run: func(a *act) func
 	if len(remedies) == 0 || a.otherClaims&oldBackups != 0 {
 		return nil
 	}
-	a.points.giveUp(true)
+	a.checkRestorePoints()
+	a.giveUpPoints()
 	for _, remedy := range remedies {
 		a.holdfast(strings.Fields(remedy[1])...)
 	}
 	a.holdfast(verify...)
+	a.points.forgetDamage()
 	return nil
 }})

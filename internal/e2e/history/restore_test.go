@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -34,36 +35,61 @@ func (h *history) restore(url string, target []string, inspect func(login) error
 	return verdict
 }
 
+const toTime, toName = "--to-time", "--to-name"
+
 // restorePoint is a target of a restore, which lies within a period.
 type restorePoint struct {
 	flag, value string
 	period
+	lastSegment string // has a later commit; see segmentOf
 }
 
-// restorePoints are those that the archive must still have.
+// restorePoints are those that the archive must still have, unless they need a damaged object.
 type restorePoints struct {
 	mu      sync.Mutex
 	all     []restorePoint
-	damaged bool // objects were lost, so the archive may have gaps
+	damages damages
 }
 
+// add records a point of a healthy cluster, which has uploaded again what it could.
 func (r *restorePoints) add(p restorePoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all = append(r.all, p)
+	r.all, r.damages = append(r.all, p), slices.DeleteFunc(r.damages, damage.isUploadedAgain)
 }
 
-func (r *restorePoints) list() (all []restorePoint, damaged bool) {
+func (r *restorePoints) list() []restorePoint {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.all), r.damaged
+	return slices.Clone(r.all)
 }
 
-// giveUp precedes a prune or damage, and follows the move to another archive.
-func (r *restorePoints) giveUp(damaged bool) {
+// addDamage precedes the damage.
+func (r *restorePoints) addDamage(d damage) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all, r.damaged = nil, r.damaged || damaged
+	r.damages = append(r.damages, d)
+}
+
+func (r *restorePoints) damaged() damages {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.damages)
+}
+
+// forgetDamage follows the move to another archive, or a prune of all that was damaged.
+func (r *restorePoints) forgetDamage() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.damages = nil
+}
+
+// giveUpPoints precedes a prune, and follows the move to another archive.
+func (a *act) giveUpPoints() {
+	a.excuse(pointsGivenUp, a.op.name)
+	a.points.mu.Lock()
+	defer a.points.mu.Unlock()
+	a.points.all = nil
 }
 
 // markRestorePoint records a time or a name, in turns.
@@ -72,17 +98,22 @@ func (h *history) markRestorePoint() {
 		return
 	}
 	now := time.Now().Truncate(time.Microsecond)
-	p := restorePoint{"--to-time", now.Format(time.RFC3339Nano), period{now, now}}
+	p := restorePoint{flag: toTime, value: now.Format(time.RFC3339Nano), period: period{now, now}}
 	if h.done%2 == 1 {
 		h.await(recovery, "a named restore point", func() error {
-			p.flag, p.value = "--to-name", fmt.Sprint("point", h.next())
+			p.flag, p.value = toName, fmt.Sprint("point", h.next())
 			_, err := h.query(h.primary().login(dbaRole, "postgres"), "SELECT pg_create_restore_point('"+p.value+"'), pg_logical_emit_message(true, 'test', '')")
 			return err
 		})
 		p.to = time.Now()
 	}
-	h.points.add(p)
 	h.awaitWrites() // a time can be restored only once a later commit exists
+	h.await(recovery, "the current WAL segment", func() error {
+		file, err := h.query(h.primary().login(dbaRole, "postgres"), "SELECT pg_walfile_name(pg_current_wal_lsn())")
+		p.lastSegment = segmentOf(file)
+		return err
+	})
+	h.points.add(p)
 }
 
 // awaitArchived waits until the archive has every commit so far.
@@ -94,28 +125,47 @@ func (h *history) awaitArchived() {
 
 // checkRestorePoint wants every write that was acknowledged before the point, and none that was sent after it.
 func (h *history) checkRestorePoint(p restorePoint) {
-	if err := h.restore(h.archiveURL(), []string{p.flag, p.value}, func(restored login) error { return h.checkLedger(restored, p.period) }); err != nil {
-		failf(honesty, "restore %s %s: %v", p.flag, p.value, err)
+	err := h.restore(h.archiveURL(), []string{p.flag, p.value}, func(restored login) error { return h.checkLedger(restored, p.period) })
+	if err == nil {
+		return
+	}
+	damaged := h.points.damaged()
+	if !damaged.excuseRefusal(p, err) {
+		failf(honesty, "restore %s %s, with the damage %v: %v", p.flag, p.value, damaged, err)
+	}
+	h.logf("restore %s %s is refused for a damaged object", p.flag, p.value)
+	h.excuse(refusedPoint, p.value)
+}
+
+func (h *history) checkRestorePoints() {
+	h.awaitArchived()
+	for _, p := range h.points.list() {
+		h.checkRestorePoint(p)
 	}
 }
 
-// checkArchive restores to the points between the steps. An archive that nobody damaged has no gap.
+// checkArchive restores to the points between the steps. The archive has no fault but those that the history has caused.
 func (h *history) checkArchive() {
-	h.awaitArchived()
-	points, damaged := h.points.list()
-	for _, p := range points {
-		h.checkRestorePoint(p)
-	}
-	if damaged {
-		return
-	}
-	from := h.archiveFlags(h.archiveURL())
+	h.checkRestorePoints()
+	damaged, from := h.points.damaged(), h.archiveFlags(h.archiveURL())
 	out, err := h.run(h.client, currentBuild, append([]string{"backup", "list", "--json"}, from...)...)
-	var listing struct{ Ranges, Gaps []json.RawMessage }
-	if err != nil || json.Unmarshal([]byte(out), &listing) != nil || len(listing.Ranges) != 1 || len(listing.Gaps) != 0 {
-		failf(honesty, "want one restorable range and no gap: %v\n%s", err, out)
+	var listing struct {
+		Ranges []json.RawMessage
+		Gaps   []archive.Gap
 	}
-	if _, err := h.run(h.client, currentBuild, append([]string{"backup", "verify", "--checksums-only"}, from...)...); err != nil {
-		failf(honesty, "%v", err)
+	if err != nil || json.Unmarshal([]byte(out), &listing) != nil || len(listing.Ranges) == 0 || len(listing.Ranges) > 1+len(listing.Gaps) {
+		failf(honesty, "want one restorable range, and at most one more for each gap: %v\n%s", err, out)
+	}
+	for _, gap := range listing.Gaps {
+		if !damaged.include(gap.Key) {
+			failf(honesty, "the archive has a gap at %s, with the damage %v:\n%s", gap.Key, damaged, out)
+		}
+		h.excuse(walGap, gap.Key)
+	}
+	_, err = h.run(h.client, currentBuild, append([]string{"backup", "verify", "--checksums-only"}, from...)...)
+	if damaged.explain(err) {
+		h.excuse(failedVerification, "at the end")
+	} else if err != nil {
+		failf(honesty, "with the damage %v: %v", damaged, err)
 	}
 }

@@ -22,6 +22,7 @@ const (
 	StandbyUnderstatesWAL     Mutation = "standby-understates-wal"
 	ColdStartReportsLoss      Mutation = "cold-start-reports-loss"
 	DamageNeedsReinit         Mutation = "damage-needs-reinit"
+	RestorePassesLostTarget   Mutation = "restore-passes-lost-target"
 )
 
 // Active reports whether this build has the bug.
