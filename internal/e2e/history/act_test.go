@@ -15,7 +15,6 @@ type act struct {
 	shared      bool      // another action runs at the same time
 	otherClaims resources // that action's
 	choices     int       // what is left of the variant
-	tells       []string  // those of the operation, unless its run knows better
 }
 
 // pick returns a number below n, as the variant decides.

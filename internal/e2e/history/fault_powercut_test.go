@@ -13,15 +13,16 @@ var _ = register(operation{name: "power-cut", kind: fault, weight: 5, anyRelease
 	return a.on.boot
 }})
 
-// power-cut-two leaves no majority, except of five members.
+// power-cut-two leaves no majority. Of five members, it must cut a third to be the one fault that is told if it lasts.
 var _ = register(operation{name: "power-cut-two", kind: fault, roles: standbysOnly, anyRelease: true, tells: []string{"no-majority"}, run: func(a *act) func() {
-	if len(a.members()) == 5 {
-		a.tells = []string{"member-down"}
-	}
 	p := a.primary()
 	lost := []*member{p, a.on}
 	if p == a.on {
 		lost[1] = a.others(p)[0]
+	}
+	left := slices.DeleteFunc(a.members(), func(m *member) bool { return slices.Contains(lost, m) })
+	if a.lasting && len(left) > len(lost) {
+		lost = append(lost, left[0])
 	}
 	each(lost, (*member).cutPower)
 	return func() { each(lost, (*member).boot) }

@@ -218,7 +218,7 @@ func (h *history) keepEvidence() {
 func (h *history) perform(s step) {
 	var acts []*act
 	for _, a := range s.actions {
-		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant, tells: a.op.tells})
+		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant})
 	}
 	if s.actions[0].lasting && len(acts) == 1 {
 		h.awaitSilence()

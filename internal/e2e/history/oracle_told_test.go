@@ -42,9 +42,9 @@ func (h *history) awaitSilence() {
 
 // awaitTold is the first half of oracle 4. It returns the fault's key.
 func (a *act) awaitTold(began time.Time) (key string) {
-	a.await(toldOnce, fmt.Sprintf("a message about %s on %s", a.tells, a.on.Name()), func() error {
+	a.await(toldOnce, fmt.Sprintf("a message about %s on %s", a.op.tells, a.on.Name()), func() error {
 		open := a.inbox.open()
-		for _, kind := range a.tells {
+		for _, kind := range a.op.tells {
 			for _, key = range []string{kind, kind + "/" + a.on.Name()} {
 				if _, told := open[key]; told {
 					return nil

@@ -42,7 +42,7 @@ var tours = map[string]string{
 	"pages":    "tablespace damage-page/1:restore damage-page/standby/2",
 	"images":   "revert-host revert-all:restore second-writer second-writer/1:restore",
 	"required": "start/required/pg13 fence-standbys power-cut/5:restore power-cut-two/5:failover power-cut-all switchover reinit",
-	"five":     "start/5-members power-cut/5:failover power-cut-two/lasting partition/15 leave:restore",
+	"five":     "start/5-members power-cut-two/lasting power-cut-two/5:failover partition/15 leave:restore",
 }
 
 func init() {
