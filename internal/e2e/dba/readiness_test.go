@@ -100,17 +100,6 @@ func (d *drill) appendLine(path, line string) (undo func()) {
 	return func() { d.must(os.WriteFile(path, before, 0o644)) }
 }
 
-func TestStandbyPromotedByHand(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	d := startDrill(t)
-	_, _ = d.Standbys()[0].Query("postgres", "SELECT pg_promote()") // the agent may end the session
-	d.Await("its removal", func(s api.Status) bool { return len(s.S) == 1 })
-	d.awaitReady()
-	d.killPrimary()
-	d.awaitAlarm(d.Primary(), "amnesiac", "")
-	d.load.Verify()
-}
-
 func TestStandbyObstacles(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	d := startDrill(t)

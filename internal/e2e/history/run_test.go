@@ -26,7 +26,7 @@ func TestFixedHistory(t *testing.T) {
 var tours = map[string]string{
 	"work": `dump migration/2 bulk-load mass-delete prepared-transaction:restore standby-report query-storm new-database new-role
 		object-setting tablespace alter-system:restore recycle-wal user-slot`,
-	"planned": `start/pg13 switchover reboot agent-restart rolling-restart config-set raise-limit:restore reinit cert-renew full-backup
+	"planned": `start/pg13 switchover reboot/2 agent-restart rolling-restart config-set raise-limit:restore reinit cert-renew full-backup
 		incremental-backup verify branch prune:restore`,
 	"members": "join:failover leave replace-host/standby import tablespace major-upgrade:restore",
 	"stops":   "fence/lasting fence-standbys cluster-stop/lasting",

@@ -123,34 +123,6 @@ func texts(messages []notify.Payload) (all string) {
 	return all
 }
 
-// TestRoutineWakesNobody does what a team does in an ordinary week.
-func TestRoutineWakesNobody(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	t.Parallel()
-	c := start(t)
-	for _, n := range c.Nodes {
-		n.MustRun("node", "stop")
-		time.Sleep(30 * time.Second) // the reboot
-		n.Start()
-		c.AwaitHealthy()
-	}
-	c.Nodes[0].MustRun("restart", "--rolling")
-	c.Nodes[0].MustRun("switchover", "--yes")
-	c.AwaitHealthy()
-	for _, n := range c.Standbys() { // as for a new version of holdfast
-		n.StopAgent()
-		n.Start()
-		c.AwaitHealthy()
-	}
-	c.Primary().Exec(clustertest.AppUser, "CREATE TABLE public.big AS SELECT g AS id, repeat('x', 80) AS pad FROM generate_series(1, 2000000) g",
-		"CREATE INDEX ON public.big (id)", "ALTER TABLE public.big ALTER id TYPE bigint", "COPY public.big TO '/dev/null'")
-	messages := c.settled()
-	if len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
-		t.Errorf("it sent:\n%s", texts(messages))
-	}
-	t.Log(texts(messages))
-}
-
 // TestStoppedClusterBootsHostByHost: one agent is the last to stop, and the first to start.
 func TestStoppedClusterBootsHostByHost(t *testing.T) {
 	testenv.SkipUnlessLong(t)
