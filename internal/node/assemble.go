@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
@@ -122,6 +123,9 @@ func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
 	a.peers = transport.NewPeers(a.Self, addresses, conf, a.Log, a.Tell)
 	a.client.IsMember, a.peers.IsMember = a.IsMember, a.IsMember
 	a.client.Dial, a.peers.Resolve = a.peers.Dial, a.Platform().Resolve
+	if platform, ok := a.Platform().(orchestrator.WithRelocation); ok {
+		a.peers.Relocate = platform.Relocate
+	}
 	a.peers.Handshake = transport.Handshake{ProcessID: a.ID, Since: a.Started.UnixNano(), Format: store.Format}
 	a.peers.AllowCallBacks(mux)
 	a.peers.OnCallBack = func() { a.CheckLinks.Store(true) }

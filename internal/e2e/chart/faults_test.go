@@ -1,6 +1,7 @@
 package chart_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -49,6 +50,36 @@ func TestWithoutControlPlane(t *testing.T) {
 	l.verify(uri)
 	r.PowerOn(node)
 	r.healthy(3)
+}
+
+// TestPodWithoutControlPlane gives a standby a new IP while the other hears neither the API server nor DNS.
+func TestPodWithoutControlPlane(t *testing.T) {
+	t.Parallel()
+	r := install(t, "")
+	primary := r.healthy(3)
+	standbys := slices.DeleteFunc([]string{"db-0", "db-1", "db-2"}, func(pod string) bool { return pod == primary })
+	cutOff, moved := standbys[0], standbys[1]
+	ip, oldIP := r.get("pod/"+cutOff, ".status.podIP"), r.get("pod/"+moved, ".status.podIP")
+	r.Run(r.Script, "cut", ip)
+	t.Cleanup(func() { r.Run(r.Script, "uncut", ip) })
+	awaitLog := func(text string) {
+		r.eventually(cutOff+" to log "+text, func() error {
+			log, err := r.try("logs", cutOff)
+			if err == nil && !strings.Contains(log, text) {
+				return errors.New("it has not")
+			}
+			return err
+		})
+	}
+	awaitLog("cannot watch pods")
+
+	r.kubectl("delete", "pod", moved)
+	r.healthy(3)
+	newIP := r.get("pod/"+moved, ".status.podIP")
+	if newIP == oldIP {
+		t.Fatalf("%s kept its IP", moved)
+	}
+	awaitLog(newIP)
 }
 
 // TestFrozenPrimary wakes a primary's agent after it was replaced, and then crashes its successor.

@@ -3,6 +3,7 @@ package orchestrator
 
 import (
 	"context"
+	"net/netip"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
@@ -79,6 +80,12 @@ func LeadershipOf(v cluster.View, self cluster.NodeID) Leadership {
 		return Leadership{}
 	}
 	return Leadership{Term: TermOf(v.ClusterState), Elected: true, Open: v.Open}
+}
+
+// WithRelocation is a Platform whose members change their IP addresses.
+type WithRelocation interface {
+	// Relocate is a transport.RelocateFunc. Resolve then returns the address that it has found.
+	Relocate(ctx context.Context, address string, heardFrom netip.Addr, answers func(string) bool)
 }
 
 // WithProxies is a Platform that runs proxies of its own.

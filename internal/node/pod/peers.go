@@ -2,15 +2,19 @@ package pod
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"net"
+	"net/netip"
 	"strings"
 	"sync"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
 
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
@@ -20,10 +24,19 @@ import (
 // rewatchEvery bounds how long an API server that has stopped sending events goes unnoticed.
 const rewatchEvery = time.Minute
 
+// lookupTimeout bounds a question to cluster DNS, which may have died with the pod in question.
+const lookupTimeout = 2 * time.Second
+
+// errEmptyWatch is a failure because the server always sends at least this pod. After a timeout,
+// client-go returns an empty watch and no error.
+var errEmptyWatch = errors.New("the API server has sent nothing")
+
 // peer is where a pod was last seen.
 type peer struct {
 	IP   string `json:"ip"`
 	Node string `json:"node"`
+	// Outdated is the address that failed before the pod was found at IP. The API may still show it.
+	Outdated string `json:"outdated,omitempty"`
 }
 
 // peers remembers the pods' addresses, so that a failover needs neither DNS nor the API server.
@@ -33,12 +46,15 @@ type peers struct {
 	file statefile.File[map[string]peer] // outlives the container, but not the pod
 	log  *slog.Logger
 
+	lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)
+
+	saving sync.Mutex // orders updates, without holding up resolve
 	mu     sync.Mutex
 	byName map[string]peer
 }
 
 func loadPeers(file, self, ip string, log *slog.Logger) *peers {
-	p := &peers{self: self, log: log}
+	p := &peers{self: self, log: log, lookup: net.DefaultResolver.LookupNetIP}
 	p.file.Path = file
 	if p.byName = p.file.Restore(log); p.byName == nil {
 		p.byName = map[string]peer{}
@@ -64,16 +80,64 @@ func (p *peers) resolve(address string) string {
 	return address
 }
 
-// observe records a pod's address. The API may still show this pod's own IP from before a reboot.
+// relocate tries the source of a pod's connection and then DNS, and records the first address
+// at which the pod answers.
+func (p *peers) relocate(ctx context.Context, address string, heardFrom netip.Addr, answers func(string) bool) {
+	host, port, _ := net.SplitHostPort(address)
+	name, _, _ := strings.Cut(host, ".")
+	failed, _ := p.get(name)
+	adopt := func(candidate netip.Addr) bool {
+		ip := candidate.Unmap().String()
+		if !candidate.IsValid() || ip == failed.IP || !answers(net.JoinHostPort(ip, port)) {
+			return false
+		}
+		p.update(name, func(old peer) peer {
+			if old != failed { // the watch was faster
+				return old
+			}
+			return peer{IP: ip, Node: old.Node, Outdated: old.IP}
+		})
+		return true
+	}
+	if adopt(heardFrom) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	listed, _ := p.lookup(ctx, "ip", host) // the next failed dial asks again
+	for _, ip := range listed {
+		if adopt(ip) {
+			return
+		}
+	}
+}
+
+// observe records what the API shows of a pod. That may still be an address from before a reboot.
 func (p *peers) observe(name string, x peer) {
-	if old, _ := p.get(name); x.IP == "" || x == old || name == p.self && x.IP != old.IP {
+	p.update(name, func(old peer) peer {
+		if x.IP == "" || x.IP == old.Outdated || name == p.self && x.IP != old.IP {
+			return old
+		}
+		return x
+	})
+}
+
+// update changes and saves a pod's entry.
+func (p *peers) update(name string, change func(old peer) peer) {
+	p.saving.Lock()
+	defer p.saving.Unlock()
+	old, _ := p.get(name)
+	x := change(old)
+	if x == old {
 		return
 	}
 	p.mu.Lock()
 	p.byName[name] = x
 	all := maps.Clone(p.byName)
 	p.mu.Unlock()
-	p.log.Info("pod address changed", "pod", name, "ip", x.IP)
+	if x.IP != old.IP {
+		p.log.Info("pod address changed", "pod", name, "ip", x.IP)
+	}
 	if err := p.file.Save(all); err != nil {
 		p.log.Warn("cannot save the pod addresses", "err", err)
 	}
@@ -84,7 +148,7 @@ func (p *peers) watch(ctx context.Context, pods dynamic.ResourceInterface, clust
 	for failing := false; ; {
 		err := p.watchOnce(ctx, pods, "app.kubernetes.io/name=holdfast,holdfast/cluster="+cluster)
 		if err != nil && !failing && ctx.Err() == nil {
-			p.log.Warn("cannot watch pods; using their last known addresses", "err", err)
+			p.log.Warn("cannot watch pods; finding them by their connections and DNS", "err", err)
 		}
 		if failing = err != nil; !wait.Sleep(ctx, time.Second) {
 			return
@@ -101,12 +165,17 @@ func (p *peers) watchOnce(ctx context.Context, pods dynamic.ResourceInterface, s
 		return err
 	}
 	defer w.Stop()
+	err = errEmptyWatch
 	for event := range w.ResultChan() {
-		if pod, ok := event.Object.(*unstructured.Unstructured); ok {
+		if event.Type == watch.Error && err != nil {
+			return apierrors.FromObject(event.Object)
+		}
+		if pod, ok := event.Object.(*unstructured.Unstructured); ok && event.Type != watch.Error {
 			ip, _, _ := unstructured.NestedString(pod.Object, "status", "podIP")
 			node, _, _ := unstructured.NestedString(pod.Object, "spec", "nodeName")
-			p.observe(pod.GetName(), peer{ip, node})
+			p.observe(pod.GetName(), peer{IP: ip, Node: node})
+			err = nil
 		}
 	}
-	return nil
+	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"path/filepath"
 	"reflect"
 	"sync"
@@ -78,6 +79,12 @@ func (p *platform) isSingle(ctx context.Context) (bool, error) {
 }
 
 func (p *platform) Resolve(address string) string { return p.peers.resolve(address) }
+
+var _ orchestrator.WithRelocation = (*platform)(nil)
+
+func (p *platform) Relocate(ctx context.Context, address string, heardFrom netip.Addr, answers func(string) bool) {
+	p.peers.relocate(ctx, address, heardFrom, answers)
+}
 
 // Contacts returns the other pods after the initial members, and the first pod, which may have
 // bootstrapped alone.

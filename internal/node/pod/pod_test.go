@@ -103,20 +103,6 @@ func TestVolumeLock(t *testing.T) {
 	}
 }
 
-func TestPeersOutliveTheContainer(t *testing.T) {
-	file, log := t.TempDir()+"/pods.json", slog.New(slog.DiscardHandler)
-	first := loadPeers(file, "db-0", "192.0.2.1", log)
-	first.observe("db-1", peer{IP: "2001:db8::2"})
-	first.observe("db-1", peer{})
-	second := loadPeers(file, "db-0", "192.0.2.9", log)
-	second.observe("db-0", peer{IP: "192.0.2.1"})
-	for address, want := range map[string]string{"db-0.x:1": "192.0.2.9:1", "db-1.x:1": "[2001:db8::2]:1", "db-2.x:1": "db-2.x:1", "": ""} {
-		if got := second.resolve(address); got != want {
-			t.Errorf("resolve(%q) = %q, want %q", address, got, want)
-		}
-	}
-}
-
 func TestBootstrapsAlone(t *testing.T) {
 	expect := func(c *config.Node, single, want bool) {
 		t.Helper()

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -34,6 +35,7 @@ type Peers struct {
 	IsMember func(*x509.Certificate) bool // nil admits every name in links
 	Accept   func(Handshake) bool         // nil accepts all
 	Resolve  func(address string) string  // maps an address to the one to dial
+	Relocate RelocateFunc                 // may change Resolve's answer; nil if members never move
 
 	mu        sync.Mutex
 	links     map[cluster.NodeID]*link
@@ -51,6 +53,8 @@ type link struct {
 	ctx     context.Context // ends when the peer leaves or moves
 	end     context.CancelFunc
 	routes  routes
+
+	relocating atomic.Bool
 }
 
 const (
@@ -100,6 +104,11 @@ func (p *Peers) link(to cluster.NodeID) *link {
 
 func (p *Peers) admits(cert *x509.Certificate) bool {
 	return p.link(cluster.NodeID(cert.Subject.CommonName)) != nil && (p.IsMember == nil || p.IsMember(cert))
+}
+
+// isPeer reports whether a connection has reached k's member.
+func (p *Peers) isPeer(k *link, s tls.ConnectionState) bool {
+	return NodeOf(s) == string(k.to) && p.admits(s.PeerCertificates[0])
 }
 
 // Start begins to send and receive.
@@ -171,7 +180,7 @@ func (p *Peers) refused(k *link, err error) {
 func (p *Peers) run(k *link) {
 	for k.ctx.Err() == nil {
 		c, err := dialTLS(k.ctx, p.Dial, k.address, Messages, p.conf)
-		if err == nil && (NodeOf(c.ConnectionState()) != string(k.to) || !p.admits(c.ConnectionState().PeerCertificates[0])) {
+		if err == nil && !p.isPeer(k, c.ConnectionState()) {
 			if p.seldom("another node", string(k.to)) {
 				p.log.Error("unexpected node at peer address", "member", k.to, "answers", NodeOf(c.ConnectionState()), "address", k.address)
 			}
@@ -184,6 +193,7 @@ func (p *Peers) run(k *link) {
 			p.pump(k, c)
 		} else {
 			p.refused(k, err)
+			p.relocate(k)
 		}
 		select {
 		case <-k.ctx.Done():

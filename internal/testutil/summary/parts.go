@@ -117,7 +117,7 @@ var parts = map[string]part{
 	}},
 
 	"chart": {parallel: 1, guards: []guard{
-		{"the chart", in("e2e/chart", "Install Upgrade PowerOff AllVolumesLost InvalidValues PoolValues")},
+		{"the chart", in("e2e/chart", "Install Upgrade PowerOff PodWithoutControlPlane AllVolumesLost InvalidValues PoolValues")},
 	}},
 
 	"systemd": {parallel: 1, guards: []guard{
