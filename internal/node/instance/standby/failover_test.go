@@ -246,8 +246,15 @@ func TestOutOfReach(t *testing.T) {
 	p.Exec("b", "INSERT INTO public.t (v) SELECT repeat('b alone has this', 100) FROM generate_series(1, 30000)")
 	p.Do("a", func(id uint64) cluster.Effect { return cluster.Rewind{ID: id, Upstream: p.Member("b")} })
 	instancetest.KillTree(p.All["b"])
-	look := func() cluster.Postgres {
-		return p.All["a"].Monitor.PollOnSpare(t.Context())
+	look := func() (seen cluster.Postgres) {
+		p.Until(func() error { // a poll does not wait for a slow scan of the WAL, and then repeats the last result
+			seen = p.All["a"].Monitor.PollOnSpare(t.Context())
+			if !seen.Running && seen.AtLeast {
+				return instancetest.ErrNotYet
+			}
+			return nil
+		})
+		return seen
 	}
 	// What b wrote while its WAL was copied is not in the copy: a moment that cannot be aimed at.
 	const size = 16 << 20
