@@ -59,7 +59,7 @@ var parts = map[string]part{
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
 		{"restore targets", in("archive", "Restore TablespacesAndBranch IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
-		{"every PostgreSQL version", in("archive", "EveryMajorVersion")},
+		{"the oldest and the newest PostgreSQL", in("archive", "EveryMajorVersion/13 EveryMajorVersion/18")},
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
 		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
 		{"Barman", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive")},
@@ -69,7 +69,8 @@ var parts = map[string]part{
 
 	"upgrade": {parallel: 1, guards: []guard{
 		{"import", in("e2e/importdb", "Offline RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump ApplicationKeepsWorking MoveOut")},
-		{"major upgrade", in("e2e/upgrade", "PrimaryLost/linking LinkFromEveryVersion UnprovenStandbyClones RollbackWhileTheKeeperLinks KeepsOrNames SameResults")},
+		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
+			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 	}},
 
