@@ -81,7 +81,7 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 // of: their primary was named, and never confirmed by any of S that answers. With a
 // quorum of reports nothing was acknowledged there, and nobody has to fit them.
 func (m *machine) held(reports []Report) []Branch {
-	n := 0
+	n := m.throughLastRollback(m.cluster.Chain)
 	for _, r := range reports {
 		_, common, _ := r.locate(m.cluster.Chain)
 		n = max(n, common)

@@ -57,6 +57,9 @@ type Branch struct {
 	// Forced marks a timeline that began with a person's consent to lose commits. It needs no new state
 	// format: without it, a primary only refuses an archive that it could have continued.
 	Forced bool `json:"Forced,omitempty"`
+	// Rollback marks a timeline that a rollback began or returned to. What its parent has beyond
+	// Fork was given up on purpose, and is in the archive. Format 3.
+	Rollback bool `json:"Rollback,omitempty"`
 }
 
 // Degraded says since when, and from which position on, the primary has been alone.
@@ -121,6 +124,8 @@ type ClusterState struct {
 
 	Release Release `json:"Release,omitzero"`
 	Upgrade Upgrade `json:"Upgrade,omitzero"`
+
+	Rollback Rollback `json:"Rollback,omitzero"` // format 3
 }
 
 // Proposal is a write to the cluster state, conditional on what it was made from.
@@ -250,9 +255,10 @@ func compareMembers(a, b Member) int {
 	return 0
 }
 
-// Stopped reports whether Postgres is fenced on every member, other than for a major upgrade.
+// Stopped reports whether Postgres is fenced on every member, other than for a major upgrade or a rollback.
 func (r ClusterState) Stopped() bool {
-	return len(r.Nodes) > 0 && !r.Upgrade.Active() && !slices.ContainsFunc(r.Nodes, func(n Node) bool { return !n.Witness && !n.Fenced })
+	fencedByOperation := r.Upgrade.Active() || r.Rollback.Phase == RollbackStopping
+	return len(r.Nodes) > 0 && !fencedByOperation && !slices.ContainsFunc(r.Nodes, func(n Node) bool { return !n.Witness && !n.Fenced })
 }
 
 // Learners returns the members that do not vote yet.

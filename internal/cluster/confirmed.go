@@ -25,7 +25,7 @@ func (r ClusterState) Confirmed(pg Postgres) (s Sighting, ok bool) {
 // has left behind without anybody's consent.
 func (r ClusterState) LostConfirmed(confirmed Sighting, history []Branch, end LSN) bool {
 	pos, common, diverged := Locate(r.Chain, history, end)
-	if !diverged || common == 0 || slices.ContainsFunc(r.Chain[common:], func(b Branch) bool { return b.Forced }) {
+	if !diverged || common == 0 || r.GaveUp(history, end) || slices.ContainsFunc(r.Chain[common:], func(b Branch) bool { return b.Forced }) {
 		return false
 	}
 	i := slices.IndexFunc(history, func(b Branch) bool { return b.Timeline == confirmed.Timeline })
@@ -50,7 +50,7 @@ func (r ClusterState) GoesOnWithout(confirmed Sighting, own Postgres) bool {
 	fork := r.Chain[next].Fork
 	rewritten := lastTimeline(own.History) == confirmed.Timeline && fork <= own.End
 	lacks := r.Chain[next-1].Timeline != confirmed.Timeline || fork < confirmed.LSN || rewritten
-	return lacks && !slices.ContainsFunc(r.Chain[next:], func(b Branch) bool { return b.Forced })
+	return lacks && !r.Chain[next].Rollback && !slices.ContainsFunc(r.Chain[next:], func(b Branch) bool { return b.Forced })
 }
 
 // WentOnFromImages reports whether the cluster serves without self in an epoch that was over before

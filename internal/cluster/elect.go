@@ -103,7 +103,7 @@ func (m *machine) hinted() bool {
 // suspects says whether the primary should be replaced, and can be.
 func (m *machine) suspects() bool {
 	n, known := m.cluster.Node(m.cluster.Primary.Node)
-	if m.cluster.Paused || known && n.Fenced {
+	if m.cluster.Paused || known && n.Fenced || m.awaitsRestoredPrimary() {
 		return false
 	}
 	if len(m.cluster.S) == 0 && !m.is(BumpWhileDegraded) {
@@ -408,7 +408,8 @@ func (m *machine) named(x Member, chain []Branch, fork LSN) ClusterState {
 	}
 	next.LastTimeline = max(next.LastTimeline, lastTimeline(m.pg.History)) + 1
 	next.Timeline, next.Named, next.Primary = next.LastTimeline, next.Epoch, x
-	next.Chain = append(slices.Clone(chain), Branch{Epoch: next.Epoch, Timeline: next.Timeline, Fork: fork})
+	replacesRollback := m.throughLastRollback(m.cluster.Chain) > m.throughLastRollback(chain) // whose primary never wrote
+	next.Chain = append(slices.Clone(chain), Branch{Epoch: next.Epoch, Timeline: next.Timeline, Fork: fork, Rollback: replacesRollback})
 	return next
 }
 

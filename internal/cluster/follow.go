@@ -198,6 +198,9 @@ func (m *machine) destroyConfirmed() {
 	if !m.mayFollow() || m.op.id != 0 || m.wantsRebuild() != m.destroyR {
 		return
 	}
+	if m.cluster.Rollback.Phase == RollbackStopping { // a clone discards the restored copy
+		return
+	}
 	if !m.mayRebuild() && !m.is(RecloneInS) {
 		return
 	}

@@ -95,6 +95,12 @@ const (
 	ForceOutlivesChange                // a confirmed failover begins although the cluster state has changed since
 	RecoveryIgnoresLostWAL             // a recovery goes on although the survivor has less WAL than was shown
 	WaitsForWiped                      // an election waits for a wiped member of S, although the rest are a quorum
+	GivesUpUnarchived                  // a rollback elects its copies before the archive has the old state
+	ElectsUnconfirmedCopy              // a rollback relies on a report of a copy from before it began
+	DiscardsOfferedCopy                // a member reports its restored copy while it decides to discard it
+	RollbackConsentStays               // a confirmation still counts after writes have reopened
+	RollbackUnmarked                   // the history does not record that a rollback gave commits up
+	ElectsGivenUp                      // a member with the history from before a rollback can be promoted
 	MutationEnd
 )
 

@@ -26,6 +26,7 @@ var mutationNames = [MutationEnd]string{
 	"slow-is-dead", "repeats-vain-failover",
 	"deletes-last-copy", "repairs-last-copy", "swaps-unrecorded", "rewind-unmarked",
 	"required-unblocked", "required-goes-short", "refused-force-stays", "force-outlives-change", "recovery-ignores-lost-wal", "waits-for-wiped",
+	"gives-up-unarchived", "elects-unconfirmed-copy", "discards-offered-copy", "rollback-consent-stays", "rollback-unmarked", "elects-given-up",
 }
 
 func (m Mutation) String() string {

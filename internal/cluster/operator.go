@@ -107,8 +107,8 @@ func (m *machine) ordered(c Command) (next ClusterState, why string) {
 	if i < 0 {
 		return next, string(c.Node) + " is not a member"
 	}
-	if m.cluster.Upgrade.RejectsClients() && c.Kind != rebuildSelf {
-		return next, UpgradeInProgress
+	if why := m.cluster.Frozen(); why != "" && c.Kind != rebuildSelf {
+		return next, why
 	}
 	switch c.Kind {
 	case rebuildSelf:

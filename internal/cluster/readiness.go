@@ -27,6 +27,8 @@ func (s State) UrgentObstacle(silent ...NodeID) string {
 		return "this agent cannot read the current cluster state"
 	case m.cluster.Upgrade.RejectsClients():
 		return "a major upgrade is in progress"
+	case m.cluster.Rollback.Active():
+		return "a rollback is in progress"
 	case m.cluster.Electing():
 		return "an election is in progress"
 	case m.cluster.Paused:

@@ -87,6 +87,7 @@ type State struct {
 	checkLinks bool
 
 	drainUntil time.Duration // see drain
+	rollbackAt time.Duration // when this process learned that a rollback has elected its copies
 
 	spaceAt   time.Duration // when no disk was full last
 	noSpace   bool          // from Postgres.NoSpace until no disk is full

@@ -182,6 +182,9 @@ func (m *machine) learn(r ClusterState) {
 			m.startBy = m.now + m.cfg.Timing.announced()
 		}
 	}
+	if r.Rollback.Phase == RollbackStarting && m.cluster.Rollback.Phase != RollbackStarting {
+		m.rollbackAt = m.now
+	}
 	m.cluster, m.known = r, true
 	m.hears(r.Epoch)
 	m.version = max(m.version, r.Version)
@@ -364,7 +367,7 @@ func (m *machine) starting() bool {
 func (m *machine) qualified() bool {
 	n, _ := m.cluster.Node(m.cfg.Self)
 	remade := m.op.kind == opReclone || m.op.kind == opRewind
-	return !remade && m.pg.Exists && m.pg.Replayable >= m.pg.End && !m.pg.Inconsistent && !n.NoFailover && !n.Fenced && !m.cfg.Witness && m.probeOK && m.disk.Incarnation == m.pg.Incarnation
+	return !remade && !m.hasGivenUpWAL() && m.pg.Exists && m.pg.Replayable >= m.pg.End && !m.pg.Inconsistent && !n.NoFailover && !n.Fenced && !m.cfg.Witness && m.probeOK && m.disk.Incarnation == m.pg.Incarnation
 }
 
 func (m *machine) heartbeat(from NodeID, hb Heartbeat) {

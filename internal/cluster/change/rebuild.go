@@ -244,6 +244,7 @@ func cleanUp(f RebuildFacts) []Step {
 type Leftovers struct {
 	Pending   cluster.Incarnation // that SavePending recorded, or 0
 	Staged    cluster.Incarnation // of the staged directory, or 0
+	Restored  cluster.Incarnation // of a rollback's complete copy, or 0
 	InPlace   cluster.Incarnation // of the data directory, or 0
 	Directory bool                // the data directory exists, though it may be empty
 	HasData   bool
@@ -254,6 +255,8 @@ type Leftovers struct {
 // hold the only copy.
 func ResumeRebuild(f Leftovers) []Step {
 	switch {
+	case f.Pending != 0 && f.Restored == f.Pending: // see InstallCopy
+		return []Step{SwapCopy, SettleLayout, FinishInstall, ClearStaging}
 	case f.Pending != 0 && !f.Directory && f.Staged == f.Pending: // a swap by two renames stopped halfway
 		return []Step{SwapData, SettleLayout, FinishInstall, ClearStaging}
 	case f.Pending != 0 && f.InPlace == f.Pending:

@@ -46,7 +46,8 @@ func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.Clu
 	r.Timeline = max(last.LastTimeline, pg.History[len(pg.History)-1].Timeline) + skippedTimelines
 	r.LastTimeline = r.Timeline
 
-	if r.Release, r.Upgrade = s.Release, (cluster.Upgrade{}); last.Release != s.Release {
+	r.Release, r.Upgrade, r.Rollback = s.Release, cluster.Upgrade{}, cluster.Rollback{}
+	if last.Release != s.Release {
 		last.Chain = nil // of the other side of an upgrade
 	}
 	_, common, _ := cluster.Locate(last.Chain, pg.History, pg.End)

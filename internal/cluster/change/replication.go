@@ -29,9 +29,17 @@ func SetReplication(r *cluster.ClusterState, mode cluster.Mode, k int) error {
 	return nil
 }
 
+// CheckNotFrozen refuses an operation that would start or stop members during an upgrade or a rollback.
+func CheckNotFrozen(r cluster.ClusterState) error {
+	if why := r.Frozen(); why != "" {
+		return errors.New(why)
+	}
+	return nil
+}
+
 // Fence runs a step of `cluster stop` or `cluster start`.
 func Fence(r *cluster.ClusterState, step func(*cluster.ClusterState)) error {
-	if err := CheckNoUpgrade(*r); err != nil {
+	if err := CheckNotFrozen(*r); err != nil {
 		return err
 	}
 	step(r)

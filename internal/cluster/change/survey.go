@@ -48,7 +48,13 @@ func CheckRecovery(s Survey) error {
 	if err := cmp.Or(s.checkDead(), CheckSurvivor(s.Postgres)); err != nil {
 		return err
 	}
+	if s.Last.GaveUp(s.Postgres.History, s.Postgres.End) {
+		return errors.New("this node still has the history that a rollback gave up: recover on another member, or create a cluster from the archive")
+	}
 	for _, p := range s.Peers {
+		if s.Last.GaveUp(p.Postgres.History, p.Postgres.End) {
+			continue
+		}
 		if pg := p.Postgres; CheckSurvivor(pg) == nil && cmp.Or(cmp.Compare(TimelineOf(pg), TimelineOf(s.Postgres)), cmp.Compare(pg.End, s.Postgres.End)) > 0 {
 			return fmt.Errorf("%s has later WAL (%s on timeline %d): run `holdfast cluster recover` there", p.Name, pg.End.Text(), TimelineOf(pg))
 		}

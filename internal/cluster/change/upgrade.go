@@ -14,20 +14,14 @@ import (
 // the primary's data directory. The second admits clients. Before the first, a rollback restarts
 // the old primary. Between them, it promotes the keeper.
 
-// CheckNoUpgrade refuses an operation that would start or stop members during an upgrade.
-func CheckNoUpgrade(r cluster.ClusterState) error {
-	if r.Upgrade.RejectsClients() {
-		return errors.New(cluster.UpgradeInProgress)
-	}
-	return nil
-}
-
 // CheckUpgrade refuses an upgrade that r does not allow.
 func CheckUpgrade(r cluster.ClusterState) error {
 	for _, n := range r.Nodes {
 		switch {
 		case r.Upgrade.Active():
 			return errors.New("a major upgrade is in progress: see `holdfast status`")
+		case r.Rollback.Active():
+			return errors.New(cluster.RollbackInProgress)
 		case n.Fenced:
 			return fmt.Errorf("%s is fenced: run `holdfast unfence %[1]s` first", n.ID)
 		case n.Leaving || n.Reinit || n.Rebuild || n.Voter == 0:

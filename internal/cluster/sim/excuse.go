@@ -12,6 +12,7 @@ type Excuse string
 const (
 	ExcuseForcedFailover Excuse = "forced-failover" // a commit beyond the announced LSN was lost
 	ExcuseRecovery       Excuse = "recovery"        // a commit that the survivor lacked was lost
+	ExcuseRollback       Excuse = "rollback"        // a commit after the confirmed target is only in the archive
 	ExcuseSecondHistory  Excuse = "second-history"  // a history that must yield acknowledged a commit
 	ExcuseLostFlush      Excuse = "lost-flush"      // a member lacked a record that its disk had flushed and lost
 	ExcuseCopyJustLost   Excuse = "copy-just-lost"  // a rebuild relied on a copy whose loss was not yet known
@@ -25,7 +26,7 @@ const (
 	ExcuseFirewall       Excuse = "firewall"         // no majority that could serve can talk both ways
 )
 
-var excuses = []Excuse{ExcuseForcedFailover, ExcuseRecovery, ExcuseSecondHistory, ExcuseLostFlush, ExcuseCopyJustLost, ExcuseRaisingK,
+var excuses = []Excuse{ExcuseForcedFailover, ExcuseRecovery, ExcuseRollback, ExcuseSecondHistory, ExcuseLostFlush, ExcuseCopyJustLost, ExcuseRaisingK,
 	ExcuseSingleZone, ExcuseTooFewStandbys, ExcuseNoQuorum, ExcuseNoCandidate, ExcuseFirewall}
 
 // excuse counts this run for e, once.

@@ -35,6 +35,7 @@ func (n *node) newProcess() {
 	n.st, n.starting, n.requests, n.heardAt = cluster.State{}, true, map[uint64]func(cluster.Event){}, [8]ms{}
 	n.offline, n.disk.VoterIndex = false, uint64(len(n.voter.log))
 	n.job, n.heartbeats = newUpgradeJob(n.w.sch.Mutation), [8]cluster.Heartbeat{}
+	n.rollbackJob = newRollbackJob(n.w.sch.Mutation)
 }
 
 func (n *node) startCore() {
@@ -56,6 +57,9 @@ func (n *node) startCore() {
 	n.on(onAgent, n.w.rnd.between(1, 100), n.tick)
 	if n.w.sch.has("upgrade") {
 		n.driveUpgrade()
+	}
+	if n.w.sch.has("roll-back") {
+		n.driveRollback()
 	}
 }
 
@@ -134,6 +138,10 @@ func (n *node) deliver(ev cluster.Event) {
 	v := st.View()
 	if v.Known && v.ClusterState.Release != n.version {
 		n.switchRelease(v.ClusterState)
+		return
+	}
+	if v.Known && v.ClusterState.Rollback.Elects(n.restoredCopy()) {
+		n.installCopy()
 		return
 	}
 	n.checkConfirmed(v, ev, effects)
@@ -335,6 +343,7 @@ func (n *node) wipe() {
 	n.pg = postgres{instance: n.w.uid(), made: old.made}
 	n.loseState()
 	n.credD, n.upgradeState, n.yielding, n.whole = 0, upgradeState{}, nil, nil
+	n.restored = nil
 	n.stagingState = stagingState{crashes: n.crashes, hasArchive: n.hasArchive, lostCopyAt: n.w.now}
 }
 

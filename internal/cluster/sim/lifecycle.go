@@ -126,7 +126,7 @@ func (w *World) applyLifecycle(f Fault, n, at *node) bool {
 	case "return-blank", "return-stale":
 		w.returnChanged(f, n)
 	default:
-		return false
+		return w.applyRollback(f, n)
 	}
 	return true
 }

@@ -69,6 +69,12 @@ var stories = map[cluster.Mutation]story{
 	cluster.DeletesLastCopy:          onlyCopyTightStory,
 	cluster.RepairsLastCopy:          onlyCopyStory,
 	cluster.SwapsUnrecorded:          onlyCopyStory,
+	cluster.GivesUpUnarchived:        undoStory,
+	cluster.ElectsUnconfirmedCopy:    discardStory,
+	cluster.DiscardsOfferedCopy:      discardStory,
+	cluster.RollbackConsentStays:     lateConfirmationStory,
+	cluster.RollbackUnmarked:         awayStory,
+	cluster.ElectsGivenUp:            forcedAfterRollbackStory,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -91,6 +97,7 @@ func TestMutationSample(t *testing.T) {
 		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
+		"rollback":  {cluster.GivesUpUnarchived, cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy, cluster.RollbackConsentStays, cluster.RollbackUnmarked, cluster.ElectsGivenUp},
 		"set-aside": {cluster.LineageIgnored, cluster.YieldNotSaved, cluster.MovesRunningData, cluster.MembersMovedAside, cluster.YieldEndsEarly},
 		"upgrade":   {cluster.AdmitsBeforeCopy, cluster.ResultOutlivesPhase, cluster.ReleaseBeforeStop, cluster.LinksUnwritten, cluster.LinksDamaged},
 	} {
@@ -130,6 +137,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = generateRequired
 	case cluster.RefusedForceStays, cluster.ForceOutlivesChange:
 		generate = generateForce
+	case cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy:
+		generate = generateRollback
 	case cluster.WaitsForWiped:
 		generate = generateLostDisks
 	}

@@ -61,6 +61,7 @@ func (n *node) rewind(x cluster.Rewind) {
 
 func (n *node) reclone(x cluster.Reclone) {
 	n.w.discards(n, 0)
+	n.forgetCopy()
 	r := &rebuild{node: n, id: x.ID, upstream: x.Upstream, reclone: x, facts: n.rebuildFacts()}
 	if r.facts.ForDamage = x.ForDamage; r.facts.Method() != change.ByLink {
 		n.checkKeepsGoodPages(x)
@@ -226,6 +227,8 @@ func (n *node) installStep(step change.Step) {
 		old := n.pg
 		n.pg, n.complete, n.swapping = *n.complete, nil, false
 		n.pg.durSSN, n.pg.permit, n.pg.instance, n.pg.cred, n.pg.made = old.durSSN, old.permit, old.instance, old.cred, old.made+1
+	case change.SwapCopy:
+		n.swapCopy()
 	case change.SettleLayout:
 	case change.FinishInstall:
 		n.disk.Incarnation, n.pending, n.w.truth.cloned[n.i] = n.pg.inc, 0, true
@@ -257,7 +260,7 @@ func (r *rebuild) swap() bool {
 // resumeRebuild runs when an agent starts.
 func (n *node) resumeRebuild() {
 	n.checkMarked()
-	left := change.Leftovers{Pending: n.pending, Directory: !n.swapping, HasData: n.pg.exists}
+	left := change.Leftovers{Pending: n.pending, Restored: n.restoredCopy().Incarnation, Directory: !n.swapping, HasData: n.pg.exists}
 	if n.complete != nil {
 		left.Staged = n.complete.inc
 	}

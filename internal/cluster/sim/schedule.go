@@ -65,6 +65,9 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 6 {
 		return generateUpgrade(seed)
 	}
+	if seed%21 == 16 {
+		return generateRollback(seed)
+	}
 	if isFirewall(seed) {
 		return generateFirewall(seed)
 	}

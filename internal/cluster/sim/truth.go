@@ -21,6 +21,8 @@ type truth struct {
 	confirmed [8]cluster.Sighting // see checkConfirmed
 	promised  [8]cluster.Epoch    // when the agent started
 
+	rollbackTruth
+
 	cloned   [8]bool // the node has completed a clone
 	rivalFor [8]int  // see checkOneWritable
 }
@@ -73,6 +75,9 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 	if slices.ContainsFunc(w.truth.forced, func(f forcedFailover) bool { return n.pg.epoch < f.epoch && w.givenUp(f, a) }) {
 		return // by a primary that a person has deposed
 	}
+	if w.rolledBack(lsn, uid) { // a former primary tells its client late
+		return
+	}
 	w.truth.acks = append(w.truth.acks, a)
 	w.Cover.Acked++
 	if w.calm {
@@ -120,6 +125,7 @@ func (w *World) stateChanged(e entry) {
 	if now.Epoch < old.Epoch || now.Version != old.Version+1 || now.Named < old.Named {
 		w.fail("the register went back: epoch %d to %d", old.Epoch, now.Epoch)
 	}
+	w.checkRollbackStep(old, now)
 	if now.Named > old.Named && now.Primary != old.Primary || now.Timeline != old.Timeline {
 		w.named(old, now, w.truth.rest[proposal{e.process, e.id}])
 	}
@@ -161,6 +167,7 @@ func (w *World) named(old, now cluster.ClusterState, rest []cluster.Report) {
 			w.fail("the election of epoch %d rests on a report of %s from epoch %d", old.Epoch, r.Member.Node, r.Epoch)
 		}
 	}
+	w.checkNewHistory(now.Primary)
 	last := now.Chain[len(now.Chain)-1]
 	forced := last.Forced && last.Epoch == now.Named
 	if forced {

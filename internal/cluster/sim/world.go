@@ -159,6 +159,7 @@ type World struct {
 type node struct {
 	lifecycleState
 	upgradeState
+	rollbackState
 	stagingState
 
 	w       *World

@@ -47,7 +47,7 @@ func (a *Admin) drainForStop(ctx context.Context) error {
 	if !v.Open {
 		return nil
 	}
-	if err := change.CheckNoUpgrade(v.ClusterState); err != nil { // the stop will be refused
+	if err := change.CheckNotFrozen(v.ClusterState); err != nil { // the stop will be refused
 		return err
 	}
 	end, unfinished, err := a.parts.Proxies.Drain(ctx)

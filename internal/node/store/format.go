@@ -13,7 +13,13 @@ import (
 
 // Format is the highest format of the cluster state that this version
 // understands. See "Adding fields to the cluster state" in DESIGN.md.
-const Format = 2
+const Format = 3
+
+// The formats that features need.
+const (
+	FormatUpgrade  = 2
+	FormatRollback = 3
+)
 
 // Record is the cluster state as Raft stores it.
 type Record struct {
@@ -49,6 +55,9 @@ func Decode(v quorum.Value) (c Record, ok bool, err error) {
 
 // FormatOf returns the lowest format that can hold r.
 func FormatOf(r cluster.ClusterState) int {
+	if r.Rollback.Phase != "" || slices.ContainsFunc(r.Chain, func(b cluster.Branch) bool { return b.Rollback }) {
+		return FormatRollback
+	}
 	base := cluster.ClusterState{
 		Version: r.Version, Epoch: r.Epoch, Named: r.Named, Primary: r.Primary, Timeline: r.Timeline, LastTimeline: r.LastTimeline,
 		S: r.S, K: r.K, WantK: r.WantK, Mode: r.Mode, Degraded: r.Degraded, Chain: r.Chain, Nodes: slices.Clone(r.Nodes), Paused: r.Paused,
@@ -71,7 +80,7 @@ func FormatOf(r cluster.ClusterState) int {
 	if sameJSON(r, base) {
 		return 1
 	}
-	return 2
+	return FormatUpgrade
 }
 
 func sameJSON(a, b cluster.ClusterState) bool {

@@ -13,6 +13,7 @@ func TestFormatRisesOnlyWhenUsed(t *testing.T) {
 		{CommonFormat: 1, Nodes: []cluster.Node{{ID: "a", KeepFenced: true, Zone: "x"}}, CrossZone: true, Settings: cluster.Settings{Revision: 1, HBA: []string{"x"}},
 			Membership: cluster.Membership{Generation: 1, Version: 1, Hosts: []cluster.Host{{Address: "a:1"}}, Joins: []cluster.Join{{Number: 2, At: 1}}}},
 		{CommonFormat: 2, Proxies: []cluster.ProxyCredential{{Name: "web"}}},
+		{CommonFormat: 3, Rollback: cluster.Rollback{Phase: cluster.RollbackAbandoned}},
 	} {
 		var c Record
 		if b, err := Encode("test", "1", r); err != nil || json.Unmarshal(b, &c) != nil || c.Format != want {
@@ -21,6 +22,9 @@ func TestFormatRisesOnlyWhenUsed(t *testing.T) {
 	}
 	if _, err := Encode("test", "1", cluster.ClusterState{Membership: cluster.Membership{Version: 1}}); err == nil {
 		t.Error("wrote a field that a member may drop")
+	}
+	if _, err := Encode("test", "1", cluster.ClusterState{CommonFormat: 2, Chain: []cluster.Branch{{Timeline: 2, Rollback: true}}}); err == nil {
+		t.Error("wrote a rollback's mark, which a member may drop")
 	}
 }
 

@@ -1,0 +1,162 @@
+package change
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+)
+
+// RollbackTracker is what one agent process remembers about a rollback. Only the process that was
+// given the consent can elect the copies.
+type RollbackTracker struct {
+	Silence  time.Duration // longer than a restart of an agent takes
+	Overdue  time.Duration // longer than a stop and the upload of the last WAL take
+	Mutation cluster.Mutation
+
+	begun    uint64 // the Since of the rollback that this process began
+	draining bool   // the proxies hold their clients
+	stop     stopProgress
+}
+
+// stopProgress is forgotten when the phase cluster.RollbackStopping ends.
+type stopProgress struct {
+	since            uint64
+	began, primaryAt time.Time
+	archiving        bool
+	archived         cluster.Point
+	failure          string
+}
+
+// RollbackFacts is what one agent observes during a rollback.
+type RollbackFacts struct {
+	Self    cluster.NodeID
+	Members []RollbackMember // those that answer, with this one
+	Now     time.Time
+	Open    bool // this node accepts writes
+}
+
+// RollbackMember is an agent's report. It reads Version before the rest.
+type RollbackMember struct {
+	Node     cluster.NodeID
+	Version  uint64 // of the cluster state on which it acts
+	Busy     bool   // it is starting, stopping or rebuilding Postgres
+	Postgres cluster.Postgres
+	Copy     cluster.Incarnation // its complete copy, or 0
+}
+
+// Begin records that this process has drained the proxies and committed BeginRollback.
+// Advance must not see b before.
+func (t *RollbackTracker) Begin(b cluster.Rollback) { t.begun, t.draining = b.Since, true }
+
+// Idle reports whether Advance has nothing to do while no rollback is active.
+func (t *RollbackTracker) Idle() bool { return !t.draining && t.stop.since == 0 }
+
+// TaskEnded takes the result of FinishArchive for the rollback that began at since.
+func (t *RollbackTracker) TaskEnded(since uint64, archived cluster.Point, failure string) {
+	if t.stop.since == since {
+		t.stop.archived, t.stop.failure = archived, failure
+	}
+}
+
+// Advance edits r to enter the next phase, if the facts allow that. Every agent calls it repeatedly
+// with a linearizable read. The steps are returned once, and do not depend on the write of r.
+func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (steps []Step) {
+	if r.Version < t.begun { // read before Begin
+		return nil
+	}
+	b := &r.Rollback
+	stopping := b.Phase == cluster.RollbackStopping
+	if !stopping || t.stop.since != b.Since {
+		if t.stop.archiving {
+			steps = append(steps, CancelTask)
+		}
+		t.stop = stopProgress{}
+	}
+	if t.draining && (!stopping || t.begun != b.Since) {
+		steps, t.draining = append(steps, ResumeProxies), false
+	}
+	switch {
+	case stopping:
+		if t.stop.since == 0 {
+			t.stop = stopProgress{since: b.Since, began: f.Now, primaryAt: f.Now}
+		}
+		steps = append(steps, t.advanceStopping(r, f)...)
+	case b.Phase == cluster.RollbackStarting && f.Open && f.Self == r.Primary.Node:
+		b.Phase = cluster.RollbackDone
+	}
+	return steps
+}
+
+func (t *RollbackTracker) advanceStopping(r *cluster.ClusterState, f RollbackFacts) []Step {
+	b, p := r.Rollback, &t.stop
+	if _, answers := f.member(r.Primary.Node); answers {
+		p.primaryAt = f.Now
+	}
+	switch {
+	case r.Epoch != b.Epoch:
+		abandonRollback(r, "a failover interrupted it")
+	case f.Self != r.Primary.Node && f.Now.Sub(p.primaryAt) > t.Silence:
+		abandonRollback(r, "the primary became unreachable")
+	case f.Self != r.Primary.Node:
+	case t.begun != b.Since:
+		abandonRollback(r, "the primary's agent was interrupted")
+	case p.failure != "":
+		abandonRollback(r, p.failure)
+	default:
+		return t.advanceOnPrimary(r, f)
+	}
+	return nil
+}
+
+// advanceOnPrimary elects the copies once the archive has all WAL of the stopped primary.
+func (t *RollbackTracker) advanceOnPrimary(r *cluster.ClusterState, f RollbackFacts) []Step {
+	p := &t.stop
+	own, _ := f.member(f.Self)
+	pg := own.Postgres
+	stopped := own.Version >= r.Rollback.Since && !own.Busy && !pg.Running && !pg.AtLeast && pg.Incarnation == r.Primary.Incarnation
+	end := cluster.Point{Timeline: TimelineOf(pg), End: pg.End}
+	archived := stopped && (p.archived.Same(end) || t.Mutation.Is(cluster.GivesUpUnarchived))
+	lost, unconfirmed := t.checkCopies(*r, f)
+	waited := f.Now.Sub(p.began)
+	switch {
+	case lost != "":
+		abandonRollback(r, fmt.Sprintf("%s no longer has its restored copy", lost))
+	case archived && unconfirmed == "":
+		commitRollback(r, p.archived, f.Now, t.Mutation)
+	case unconfirmed != "" && waited > t.Silence:
+		abandonRollback(r, fmt.Sprintf("%s became unreachable", unconfirmed))
+	case waited > t.Overdue:
+		abandonRollback(r, "the primary did not stop in time")
+	case stopped && !p.archiving:
+		p.archiving = true
+		return []Step{FinishArchive}
+	}
+	return nil
+}
+
+// checkCopies names a member whose copy is needed and gone, and one that has yet to confirm its
+// copy. A report counts once the member knows of the rollback, because it then discards nothing.
+func (t *RollbackTracker) checkCopies(r cluster.ClusterState, f RollbackFacts) (lost, unconfirmed cluster.NodeID) {
+	if t.Mutation.Is(cluster.ElectsUnconfirmedCopy) {
+		return "", ""
+	}
+	for _, restored := range r.Rollback.Copies {
+		switch m, _ := f.member(restored.Node); {
+		case !NeedsCopy(r, restored.Node):
+		case m.Version < r.Rollback.Since || m.Busy:
+			unconfirmed = restored.Node
+		case m.Copy != restored.Incarnation:
+			lost = restored.Node
+		}
+	}
+	return lost, unconfirmed
+}
+
+func (f RollbackFacts) member(id cluster.NodeID) (RollbackMember, bool) {
+	if i := slices.IndexFunc(f.Members, func(m RollbackMember) bool { return m.Node == id }); i >= 0 {
+		return f.Members[i], true
+	}
+	return RollbackMember{}, false
+}
