@@ -28,6 +28,8 @@ type Options struct {
 	AgeRecipients []string `yaml:"age_recipients,omitempty"`
 	// AgeIdentityFile holds the private keys. Only reading data needs it.
 	AgeIdentityFile string `yaml:"age_identity_file,omitempty"`
+	// AgeIdentity is the content of such a file, and takes its place.
+	AgeIdentity []byte `yaml:"-"`
 }
 
 // Validate checks the options without any I/O.
@@ -72,16 +74,30 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	if a.recipients, err = o.recipients(); err != nil {
 		return nil, err
 	}
-	if o.AgeIdentityFile != "" {
-		keys, err := os.ReadFile(o.AgeIdentityFile)
-		if err != nil {
-			return nil, fmt.Errorf("read the age identity: %w", err)
+	keys := o.AgeIdentity
+	if keys == nil && o.AgeIdentityFile != "" {
+		if keys, err = ReadAgeIdentity(o.AgeIdentityFile); err != nil {
+			return nil, err
 		}
+	}
+	if keys != nil {
 		if a.identities, err = age.ParseIdentities(bytes.NewReader(keys)); err != nil {
-			return nil, fmt.Errorf("%s is not an age identity file: use the file that age-keygen wrote", o.AgeIdentityFile)
+			return nil, errors.New("the age identity is invalid")
 		}
 	}
 	return a, nil
+}
+
+// ReadAgeIdentity reads and checks a file of private keys.
+func ReadAgeIdentity(path string) ([]byte, error) {
+	keys, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the age identity: %w", err)
+	}
+	if _, err := age.ParseIdentities(bytes.NewReader(keys)); err != nil {
+		return nil, fmt.Errorf("%s is not an age identity file: use the file that age-keygen wrote", path)
+	}
+	return keys, nil
 }
 
 // OpenURL is Open for an o.URL that ends in the cluster's name.

@@ -36,6 +36,8 @@ type Auditor struct {
 	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
 	Starts  []ColdStart
+	// RolledBack is as in LocalWAL.
+	RolledBack []xlog.Timeline
 	// Reports name objects in which a reader found damage that no listing shows.
 	Reports []Report
 
@@ -122,7 +124,7 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 	w := x.Stream(u.History)
 	// An archive that lacks WAL may have been replaced, and must not be repaired if it has another history.
 	if reach, _ := w.Reach(from); thorough || reach < stored || w.End > stored || w.segments[w.Segment(w.End-1)].overlaps() {
-		own := LocalWAL{u.History, u.ReadWAL, func(s xlog.Segment) bool { return s.End <= stored }, u.Starts}
+		own := LocalWAL{u.History, u.ReadWAL, func(s xlog.Segment) bool { return s.End <= stored }, u.Starts, u.RolledBack}
 		c, err := x.Compare(ctx, own)
 		if err != nil {
 			return err

@@ -47,6 +47,8 @@ type LocalWAL struct {
 	// Passed reports whether there is WAL after a segment that Read does not find.
 	Passed func(xlog.Segment) bool
 	Starts []ColdStart
+	// RolledBack has the timelines that the cluster has left by a rollback.
+	RolledBack []xlog.Timeline
 }
 
 // Relation is how the archive's WAL relates to a primary's.

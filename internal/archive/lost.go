@@ -39,6 +39,9 @@ func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
 	pieces := x.pieces()
 	common := slices.DeleteFunc(slices.Clone(pieces), func(p piece) bool { return p.end > history.End(p.segment.Timeline) })
 	for _, b := range history[:len(history)-1] {
+		if slices.Contains(own.RolledBack, b.Timeline) {
+			continue
+		}
 		fork := history.End(b.Timeline)
 		beforeFork := slices.DeleteFunc(slices.Clone(common), func(p piece) bool { return p.end > fork })
 		afterFork := slices.DeleteFunc(slices.Clone(pieces), func(p piece) bool { return p.segment.Timeline != b.Timeline || p.end <= fork })
@@ -59,7 +62,7 @@ func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
 // putLostOnce calls PutLost unless the timeline of t already has a record.
 func (a *Archive) putLostOnce(ctx context.Context, t Tip) error {
 	records, err := a.Bucket.List(ctx, fmt.Sprintf("%s%08X-", lostDir, uint32(t.Timeline)), "")
-	if err != nil || len(records) > 0 {
+	if err != nil || len(slices.DeleteFunc(records, isRollback)) > 0 {
 		return err
 	}
 	return a.PutLost(ctx, t)
@@ -69,18 +72,23 @@ func (a *Archive) putLostOnce(ctx context.Context, t Tip) error {
 func parseLost(objects []bucket.Object) (lost []Tip) {
 	keys := keysOf(objects)
 	for _, key := range keys {
-		var t Tip
-		var micros int64
-		if _, err := fmt.Sscanf(path.Base(key), lostFields, &t.Timeline, &t.End, &micros); err != nil {
+		t, err := parseLostTip(path.Base(key))
+		if err != nil {
 			continue
 		}
-		t.LastCommit = fromMicros(micros)
 		givenUp := strings.HasSuffix(key, givenUpSuffix) || slices.Contains(keys, lostKey(t)+givenUpSuffix)
 		if !givenUp {
 			lost = append(lost, t)
 		}
 	}
 	return lost
+}
+
+func parseLostTip(name string) (t Tip, err error) {
+	var micros int64
+	_, err = fmt.Sscanf(name, lostFields, &t.Timeline, &t.End, &micros)
+	t.LastCommit = fromMicros(micros)
+	return t, err
 }
 
 // WithoutLost returns the catalog as it is after GiveUp.

@@ -96,13 +96,31 @@ func (c *Catalog) PlanPrune(r Retention, now time.Time) (PrunePlan, error) {
 		}
 	}
 	p.wal, p.settings = c.WAL.Index, keysOf(c.obsoleteSettings(keepFrom, pinned))
+	firstTimeline := c.firstTimelineOf(p.Keep)
 	p.obsolete = func(s xlog.Segment) bool {
+		if keepFrom != 0 && s.Timeline < firstTimeline && s.Start > c.WAL.History.End(s.Timeline) { // given up, and no backup leads there
+			return true
+		}
 		return s.End <= keepFrom && !slices.ContainsFunc(pinned, func(b Backup) bool { return s.End > b.BeginLSN && s.Start <= b.EndLSN })
 	}
 	for s := range p.segments() {
 		p.Segments, p.Bytes = p.Segments+1, p.Bytes+p.wal.storedSize(s)
 	}
 	return p, nil
+}
+
+// firstTimelineOf returns the lowest timeline that these backups or the unfinished ones may need.
+func (c *Catalog) firstTimelineOf(ids []string) xlog.Timeline {
+	if len(c.unfinished) > 0 {
+		return 0
+	}
+	first := c.Timeline()
+	for _, b := range c.Backups {
+		if slices.Contains(ids, b.ID) {
+			first = min(first, b.Timeline) // 0 if it is unreadable
+		}
+	}
+	return first
 }
 
 // hold is why a backup stays.
@@ -117,9 +135,11 @@ func (c *Catalog) holds(r Retention, first int, now time.Time) map[string]hold {
 	holds, verified := map[string]hold{}, c.lastVerified(r.Verified)
 	for i, b := range c.Backups {
 		var h hold
-		switch {
+		switch undo := c.heldForUndo(b.ID, r, now); {
 		case i >= first:
 			h = hold{reason: c.retainedBecause(r, i, now), laterWAL: true}
+		case undo != "":
+			h = hold{reason: undo, laterWAL: true}
 		case b.ID == r.InUse:
 			h = hold{reason: "it is being verified", laterWAL: true}
 		case b.Pin == PinFull:

@@ -231,7 +231,7 @@ func compareWithFork(t fataler, c *Catalog, fork xlog.LSN) (text string) {
 	own, err := xlog.ParseHistory(9, fmt.Appendf(h.File(h.Timeline()), "%d\t%s\tx\n", h.Timeline(), fork))
 	must(t, err)
 	read := func(from, to xlog.LSN) ([]byte, error) { text += fmt.Sprintln(from, to); return nil, fs.ErrNotExist }
-	result, err := c.WAL.Compare(context.Background(), LocalWAL{own, read, func(xlog.Segment) bool { return true }, nil})
+	result, err := c.WAL.Compare(context.Background(), LocalWAL{own, read, func(xlog.Segment) bool { return true }, nil, nil})
 	return fmt.Sprint(text, result, err)
 }
 

@@ -40,6 +40,15 @@ type Standing struct {
 	Cold    bool          // no running agent has seen that, so the disks may be older images
 	Forced  xlog.Timeline // the newest timeline that an operator began with consent to lose commits
 	Refused *Divergence   // an earlier refusal
+	GivenUp Tip           // the end of the history that the last rollback has replaced
+}
+
+// Judge returns c without the loss that a rollback was confirmed for.
+func (s Standing) Judge(c Comparison) Comparison {
+	if c.Relation == Forked && c.Tip.Timeline == s.GivenUp.Timeline && c.Tip.End <= s.GivenUp.End {
+		c.Relation = Contained
+	}
+	return c
 }
 
 // Admission is what a primary does before its first write.

@@ -30,13 +30,14 @@ func newBackupCmd(env Env) *cobra.Command {
 type backupListing struct {
 	Archive string `json:"archive"`
 	archive.Identity
-	Timeline    xlog.Timeline   `json:"timeline"`
-	EndLSN      xlog.LSN        `json:"end_lsn"`
-	NeedsBackup bool            `json:"needs_backup"`
-	Ranges      []archive.Range `json:"ranges"`
-	Gaps        []archive.Gap   `json:"gaps"`
-	Lost        []archive.Tip   `json:"lost_commits,omitempty"`
-	Backups     []listedBackup  `json:"backups"`
+	Timeline    xlog.Timeline      `json:"timeline"`
+	EndLSN      xlog.LSN           `json:"end_lsn"`
+	NeedsBackup bool               `json:"needs_backup"`
+	Ranges      []archive.Range    `json:"ranges"`
+	Gaps        []archive.Gap      `json:"gaps"`
+	Lost        []archive.Tip      `json:"lost_commits,omitempty"`
+	RolledBack  []archive.Rollback `json:"rolled_back,omitempty"`
+	Backups     []listedBackup     `json:"backups"`
 }
 
 type listedBackup struct {
@@ -61,7 +62,7 @@ func newBackupListCmd(env Env) *cobra.Command {
 			}
 			l := backupListing{
 				Archive: a.URL(), Identity: c.WAL.Identity, Timeline: c.Timeline(), EndLSN: c.WAL.End, NeedsBackup: c.NeedsBackup(),
-				Ranges: c.Ranges(), Gaps: append([]archive.Gap{}, c.Gaps()...), Lost: c.Lost, Backups: []listedBackup{},
+				Ranges: c.Ranges(), Gaps: append([]archive.Gap{}, c.Gaps()...), Lost: c.Lost, RolledBack: c.Undoable(), Backups: []listedBackup{},
 			}
 			for _, b := range c.Backups {
 				l.Backups = append(l.Backups, listedBackup{b, c.Restorable(b), c.OnTimeline(b)})
@@ -84,6 +85,9 @@ func printBackups(w io.Writer, l backupListing) {
 	}
 	for _, t := range l.Lost {
 		fmt.Fprintf(w, "Timeline %d has commits, up to %s, that the cluster has lost. Add --timeline %[1]d to see them.\n", t.Timeline, t.Reach())
+	}
+	for _, r := range l.RolledBack {
+		fmt.Fprintf(w, "Timeline %d has commits, up to %s, that a rollback gave up. Add --timeline %[1]d to see them.\n", r.Timeline, r.Reach())
 	}
 	if l.NeedsBackup {
 		fmt.Fprintln(w, "The newest backup does not lead to the latest commit, or there is none. Take one with `holdfast backup create`.")

@@ -50,6 +50,8 @@ type feed struct {
 	lastCommit  time.Time
 	tablespaces []uint32 // created after the backup began
 
+	lastTablespace xlog.LSN // the end of the record that created the last of them
+
 	lastLimits, highestLimits wal.Limits
 }
 
@@ -175,7 +177,7 @@ func (f *feed) inspect(r xlog.Record, segmentSize xlog.LSN) []wal.Patch {
 	}
 	oid, patches := r.InPlaceTablespace(segmentSize)
 	if len(patches) > 0 {
-		f.tablespaces = append(f.tablespaces, oid)
+		f.tablespaces, f.lastTablespace = append(f.tablespaces, oid), r.End
 	}
 	return patches
 }

@@ -18,7 +18,7 @@ import (
 // ErrRecovery means that PostgreSQL could not replay intact objects.
 var ErrRecovery = errors.New("recovery failed")
 
-// recover replays the WAL, promotes, and stops the server.
+// recover replays the WAL, promotes unless the directory stays in recovery, and stops the server.
 func (j *job) recover(ctx context.Context) error {
 	if err := j.removeSourceState(); err != nil {
 		return err
@@ -62,7 +62,12 @@ func (j *job) recover(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	if err = j.checkEnd(feed); err == nil && j.Delta {
+	if j.staysInRecovery {
+		err = j.finishStandby(feed, limits)
+	} else {
+		err = j.checkEnd(feed)
+	}
+	if err == nil && j.Delta {
 		err = j.endReplay()
 	}
 	if err != nil {
@@ -98,11 +103,15 @@ func (j *job) replay(ctx context.Context, f *feed) (*localpg.Server, error) {
 		if j.backup.Major() >= 14 {
 			settings = append(settings, "min_dynamic_shared_memory=0")
 		}
+		await := (*localpg.Server).AwaitReady
+		if j.staysInRecovery {
+			settings, await = append(settings, j.targetSettings()...), (*localpg.Server).Wait
+		}
 		server, err := j.install.Start(ctx, j.Dir, settings...)
 		if err != nil {
 			return nil, err
 		}
-		if err = server.AwaitReady(); err == nil {
+		if err = await(server); err == nil {
 			return server, server.Stop()
 		}
 		if !f.needsRestart() || ctx.Err() != nil {
@@ -132,9 +141,12 @@ func (j *job) addWarnings() {
 			told = append(told, l.Timeline)
 		}
 	}
-	for _, ancestor := range j.history[:len(j.history)-1] {
+	for i, ancestor := range j.history[:len(j.history)-1] {
 		last := j.stream.LastAbandonedCommit(ancestor.Timeline)
-		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) && !slices.Contains(told, ancestor.Timeline) {
+		rolledBack := slices.ContainsFunc(j.catalog.RolledBack(), func(r archive.Rollback) bool {
+			return ancestor.Timeline <= r.Timeline && r.Timeline < j.history[i+1].Timeline
+		})
+		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) && !rolledBack && !slices.Contains(told, ancestor.Timeline) {
 			j.warn("a failover abandoned later commits, up to %s. To restore them, add --timeline %d.", last.Local().Format(archive.TimeFormat), ancestor.Timeline)
 		}
 	}

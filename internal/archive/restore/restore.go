@@ -42,6 +42,8 @@ type Options struct {
 	Jobs     int    // tars extracted in parallel; default: the CPUs, from 2 to 8
 	Progress archive.ProgressFunc
 	Wait     time.Duration // for a bucket that is down; see ProgressFunc.WaitOutOutages
+
+	staysInRecovery bool // see Standby
 }
 
 func (o Options) jobs() int { return cmp.Or(max(o.Jobs, 0), min(max(runtime.GOMAXPROCS(0), 2), 8)) }
@@ -59,6 +61,8 @@ type Result struct {
 	Notes       []string             `json:"notes,omitempty"`    // changes that the user should know of
 	Warnings    []string             `json:"warnings,omitempty"` // reasons to doubt the data
 	Delta       *DeltaResult         `json:"delta,omitempty"`    // if an existing directory was repaired
+
+	Limits wal.Limits `json:"-"` // the highest in the replayed WAL; only from Standby
 }
 
 // Run restores to o.Target. It leaves a recovered, cleanly stopped and flushed
@@ -129,6 +133,14 @@ func planJob(ctx context.Context, a *archive.Archive, o Options) (*job, error) {
 	if err != nil {
 		return nil, err
 	}
+	if then := c.TimelineAt(o.Target.Time); then != 0 && o.Timeline == 0 && !o.Target.Time.IsZero() {
+		o.Timeline = then
+		j, err := planJob(ctx, a, o)
+		if err == nil && j.stop > c.WAL.History.End(j.history.Timeline()) {
+			j.note("That time is on timeline %d, which a rollback has given up since.", j.history.Timeline())
+		}
+		return j, err
+	}
 	j, err := newJob(ctx, a, c, o)
 	doubted := err == nil && o.Backup == "" && j.backup.Doubt() != ""
 	if !c.Partial() || !doubted && !errors.Is(err, ErrUnreachable) && !archive.IsDamage(err) {
@@ -150,6 +162,8 @@ type job struct {
 	stream  *archive.Stream
 	history xlog.History // up to the stop
 	install localpg.Install
+
+	lastRecordStart xlog.LSN // see stopAtRecord
 
 	dirs   map[uint32]*destination // by tablespace OID
 	data   *os.Root                // dirs[0]
@@ -216,10 +230,8 @@ func (j *job) fillWAL(ctx context.Context) error {
 	if err := checkSpace(j.Dir, int64(end-start)); err != nil {
 		return err
 	}
-	for t := h.Timeline(); t > 1; t-- {
-		if err := j.writeFile("pg_wal/"+wal.HistoryName(t), h.File(t)); err != nil {
-			return err
-		}
+	if err := j.writeHistory(h); err != nil {
+		return err
 	}
 	err := j.stream.Walk(ctx, start, end, func(s xlog.Segment, data []byte) error {
 		j.Progress.Report("fetching WAL", int64(s.End-start), int64(end-start))
@@ -238,6 +250,15 @@ func (j *job) fillWAL(ctx context.Context) error {
 		return err
 	}
 	return j.writeFile("standby.signal", nil)
+}
+
+func (j *job) writeHistory(h xlog.History) error {
+	for t := h.Timeline(); t > 1; t-- {
+		if err := j.writeFile("pg_wal/"+wal.HistoryName(t), h.File(t)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // incarnationName is in the data directory of a cluster member.

@@ -33,7 +33,7 @@ func (j *job) claimTablespaces(ctx context.Context) error {
 		t.Location = dir
 		j.result.Tablespaces = append(j.result.Tablespaces, t)
 	}
-	if len(unused) > 0 {
+	if len(unused) > 0 && !j.staysInRecovery {
 		return fmt.Errorf("%w: backup %s has no tablespace %q", ErrInvalid, j.backup.ID, slices.Sorted(maps.Keys(unused))[0])
 	}
 	return nil
@@ -55,7 +55,7 @@ func (j *job) moveOut(ctx context.Context, oid uint32) error {
 	if info, err := j.data.Lstat(link); errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir() {
 		return nil // dropped again, or already in the backup
 	}
-	t := archive.Tablespace{Name: fmt.Sprint(oid), OID: oid, Location: fmt.Sprint(j.TablespacePrefix, oid)}
+	t := archive.Tablespace{Name: fmt.Sprint(oid), OID: oid, Location: cmp.Or(j.Tablespaces[fmt.Sprint(oid)], fmt.Sprint(j.TablespacePrefix, oid))}
 	if err := j.claimDir(ctx, oid, t.Location); err != nil {
 		return fmt.Errorf("tablespace %d: %w", oid, err)
 	}

@@ -157,6 +157,9 @@ func (p *planner) unreachable(why string) error {
 	for _, r := range p.catalog.Ranges() {
 		why += "\nRestorable: " + r.Format(zone)
 	}
+	for _, r := range p.catalog.Undoable() {
+		why += fmt.Sprintf("\nA rollback gave up commits until %s: to search them, add --timeline %d", r.Reach(), r.Timeline)
+	}
 	return fmt.Errorf("%w to %s: %s", ErrUnreachable, p.Target, why)
 }
 

@@ -37,6 +37,7 @@ func (s *Shipper) admit(ctx context.Context, x *archive.Index, dir walDir) error
 	if before.Diverged != nil {
 		standing.Refused = before.Diverged
 	}
+	c = standing.Judge(c)
 	switch standing.Admit(c) {
 	case archive.Refuse:
 		if standing.Refused != nil && standing.Refused.Rival {

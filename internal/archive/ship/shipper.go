@@ -59,6 +59,8 @@ type Config struct {
 	PredecessorUntil time.Time
 	// Starts returns those that the cluster remembers. It may be nil.
 	Starts func() []archive.ColdStart
+	// RolledBack is as in archive.LocalWAL.
+	RolledBack []xlog.Timeline
 	// Reports returns the damage that readers have found. It may be nil.
 	Reports func() []archive.Report
 	// Committed, if set, is offered the latest commit whenever the quorum holds new WAL.
@@ -188,7 +190,8 @@ func (s *Shipper) Audit(ctx context.Context, thorough bool) (archive.Audit, erro
 		if err != nil {
 			return archive.Audit{}, err
 		}
-		s.auditor = &archive.Auditor{Archive: s.cfg.Archive, Identity: s.cfg.Identity, History: dir.history, Epoch: s.cfg.Epoch, ReadWAL: dir.read}
+		s.auditor = &archive.Auditor{Archive: s.cfg.Archive, Identity: s.cfg.Identity, History: dir.history, Epoch: s.cfg.Epoch, ReadWAL: dir.read,
+			RolledBack: s.cfg.RolledBack}
 	}
 	if _, err := s.cfg.Archive.Claim(ctx, s.cfg.Identity); err != nil { // repairs must not go to an empty mount point
 		return archive.Audit{}, err

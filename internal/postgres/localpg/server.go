@@ -69,6 +69,11 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 	if err != nil {
 		return nil, err
 	}
+	return in.StartIn(ctx, sockets, dataDir, settings...)
+}
+
+// StartIn is Start with a new, private directory for the socket. That is removed when the server exits.
+func (in Install) StartIn(ctx context.Context, sockets, dataDir string, settings ...string) (*Server, error) {
 	if in.major >= 17 { // this timer starts before a login's own settings apply
 		settings = append([]string{"transaction_timeout=0"}, settings...)
 	}
@@ -76,7 +81,7 @@ func (in Install) Start(ctx context.Context, dataDir string, settings ...string)
 	s := &Server{SocketDir: sockets, dataDir: dataDir, done: make(chan struct{})}
 	s.cmd = in.Command(ctx, dataDir, "postgres", serverArgs(dataDir, append([]string{"unix_socket_directories=" + sockets, "unix_socket_group=", "hba_file=" + hba}, settings...)...)...)
 	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
-	err = in.trustLocal(sockets)
+	err := in.trustLocal(sockets)
 	if err == nil {
 		err = startCommand(s.cmd)
 	}
@@ -134,10 +139,26 @@ func (s *Server) failure() error { return fmt.Errorf("PostgreSQL stopped:%s", Ex
 // Stop shuts the server down cleanly.
 func (s *Server) Stop() error {
 	_ = s.cmd.Process.Signal(syscall.SIGINT)
-	if <-s.done; s.err != nil {
+	return s.Wait()
+}
+
+// Wait waits until the server has exited, and fails unless it did so cleanly.
+func (s *Server) Wait() error {
+	<-s.done
+	if s.err != nil {
 		return s.failure()
 	}
 	return nil
+}
+
+// Exited reports whether Wait would return at once.
+func (s *Server) Exited() bool {
+	select {
+	case <-s.done:
+		return true
+	default:
+		return false
+	}
 }
 
 // Kill ends the server at once, if it still runs.
