@@ -34,33 +34,34 @@ func hiddenLinuxOnly(name string) *cobra.Command {
 	return cmd
 }
 
-func newBackupCreateCmd(Env) *cobra.Command   { return linuxOnly("create") }
-func newClusterDemoCmd(Env) *cobra.Command    { return linuxOnly("demo") }
-func newClusterRecoverCmd(Env) *cobra.Command { return linuxOnly("recover") }
-func newClusterStartCmd(Env) *cobra.Command   { return linuxOnly("start") }
-func newClusterStopCmd(Env) *cobra.Command    { return linuxOnly("stop") }
-func newClusterSetCmd(Env) *cobra.Command     { return linuxOnly("set") }
-func newClusterLeaveCmd(Env) *cobra.Command   { return linuxOnly("leave") }
-func newConfigReloadCmd(Env) *cobra.Command   { return linuxOnly("reload") }
-func newConfigSetCmd(Env) *cobra.Command      { return linuxOnly("set") }
-func newConfigUnsetCmd(Env) *cobra.Command    { return linuxOnly("unset") }
-func newConfigListCmd(Env) *cobra.Command     { return linuxOnly("list") }
-func newLabDemoCmd(Env) *cobra.Command        { return linuxOnly("demo") }
-func newDSNCmd(Env) *cobra.Command            { return linuxOnly("dsn") }
-func newImportCmd(Env) *cobra.Command         { return linuxOnly("import") }
-func newUpgradeCmd(Env) *cobra.Command        { return linuxOnly("upgrade") }
-func newNodeCmd(Env) *cobra.Command           { return linuxOnly("node") }
-func newNotifyCmd(Env) *cobra.Command         { return linuxOnly("notify") }
-func newPagesCmd(Env) *cobra.Command          { return linuxOnly("pages") }
-func newProxyCmd(Env) *cobra.Command          { return linuxOnly("proxy") }
-func newSimdiskCmd(Env) *cobra.Command        { return linuxOnly("simdisk") }
-func newSQLiteCmd(Env) *cobra.Command         { return linuxOnly("sqlite") }
-func newStatusCmd(Env) *cobra.Command         { return linuxOnly("status") }
-func newLabAgentCmd(Env) *cobra.Command       { return hiddenLinuxOnly("lab-agent") }
-func newLabHostCmd(Env) *cobra.Command        { return hiddenLinuxOnly("lab-host") }
-func newNodeBackupCmd(Env) *cobra.Command     { return hiddenLinuxOnly("node-backup") }
-func newNodeGuardCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-guard") }
-func newWALRestoreCmd(Env) *cobra.Command     { return hiddenLinuxOnly("wal-restore") }
+func newBackupCreateCmd(Env) *cobra.Command    { return linuxOnly("create") }
+func newClusterDemoCmd(Env) *cobra.Command     { return linuxOnly("demo") }
+func newClusterRecoverCmd(Env) *cobra.Command  { return linuxOnly("recover") }
+func newClusterRollbackCmd(Env) *cobra.Command { return linuxOnly("rollback") }
+func newClusterStartCmd(Env) *cobra.Command    { return linuxOnly("start") }
+func newClusterStopCmd(Env) *cobra.Command     { return linuxOnly("stop") }
+func newClusterSetCmd(Env) *cobra.Command      { return linuxOnly("set") }
+func newClusterLeaveCmd(Env) *cobra.Command    { return linuxOnly("leave") }
+func newConfigReloadCmd(Env) *cobra.Command    { return linuxOnly("reload") }
+func newConfigSetCmd(Env) *cobra.Command       { return linuxOnly("set") }
+func newConfigUnsetCmd(Env) *cobra.Command     { return linuxOnly("unset") }
+func newConfigListCmd(Env) *cobra.Command      { return linuxOnly("list") }
+func newLabDemoCmd(Env) *cobra.Command         { return linuxOnly("demo") }
+func newDSNCmd(Env) *cobra.Command             { return linuxOnly("dsn") }
+func newImportCmd(Env) *cobra.Command          { return linuxOnly("import") }
+func newUpgradeCmd(Env) *cobra.Command         { return linuxOnly("upgrade") }
+func newNodeCmd(Env) *cobra.Command            { return linuxOnly("node") }
+func newNotifyCmd(Env) *cobra.Command          { return linuxOnly("notify") }
+func newPagesCmd(Env) *cobra.Command           { return linuxOnly("pages") }
+func newProxyCmd(Env) *cobra.Command           { return linuxOnly("proxy") }
+func newSimdiskCmd(Env) *cobra.Command         { return linuxOnly("simdisk") }
+func newSQLiteCmd(Env) *cobra.Command          { return linuxOnly("sqlite") }
+func newStatusCmd(Env) *cobra.Command          { return linuxOnly("status") }
+func newLabAgentCmd(Env) *cobra.Command        { return hiddenLinuxOnly("lab-agent") }
+func newLabHostCmd(Env) *cobra.Command         { return hiddenLinuxOnly("lab-host") }
+func newNodeBackupCmd(Env) *cobra.Command      { return hiddenLinuxOnly("node-backup") }
+func newNodeGuardCmd(Env) *cobra.Command       { return hiddenLinuxOnly("node-guard") }
+func newWALRestoreCmd(Env) *cobra.Command      { return hiddenLinuxOnly("wal-restore") }
 
 func adminCmds(Env) (cmds []*cobra.Command) {
 	for _, name := range []string{"switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart", "acknowledge"} {

@@ -24,6 +24,16 @@ import (
 // recoveryFlags are the flags of every command that recovers a backup.
 type recoveryFlags struct {
 	options restore.Options
+	target  []string // its flag and value, as typed
+}
+
+// typedTarget returns the flags that select the target, or "".
+func (f *recoveryFlags) typedTarget() string {
+	words := f.target
+	if t := f.options.Timeline; t != 0 {
+		words = append(words, "--timeline", fmt.Sprint(t))
+	}
+	return shellword.Join(words...)
 }
 
 func (f *recoveryFlags) register(cmd *cobra.Command, env Env) {
@@ -75,6 +85,7 @@ func (f *recoveryFlags) registerTarget(cmd *cobra.Command) {
 			if f.options.Target != (restore.Target{}) {
 				return errors.New("give only one of --to-time, --to-lsn, --to-name and --before-xid")
 			}
+			f.target = []string{"--" + name, text}
 			if f.options.Target, err = parse(text); hint != "" && (err != nil || f.options.Target == restore.Target{}) {
 				return errors.New(hint)
 			}
@@ -100,13 +111,17 @@ func (f *recoveryFlags) registerTarget(cmd *cobra.Command) {
 
 // announceTarget says how the target was understood, before a long wait.
 func announceTarget(env Env, a *archive.Archive, t restore.Target) {
+	fmt.Fprintf(env.Stderr, "Restoring %s to %s\n", a.URL(), describeTarget(t))
+}
+
+func describeTarget(t restore.Target) string {
 	text := t.String()
 	if zone, offset := t.Time.Zone(); offset != 0 {
 		text += fmt.Sprintf(" (time zone %s; %s UTC)", cmp.Or(zone, "as given"), t.Time.UTC().Format(time.DateTime))
 	} else if !t.Time.IsZero() {
 		text += " (time zone UTC)"
 	}
-	fmt.Fprintf(env.Stderr, "Restoring %s to %s\n", a.URL(), text)
+	return text
 }
 
 func newRestoreCmd(env Env) *cobra.Command {

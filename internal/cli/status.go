@@ -271,7 +271,7 @@ func statusNotes(s api.Status) []string {
 			lines = slices.DeleteFunc(lines, func(l string) bool { return l == m.Node+": "+text })
 		}
 	}
-	lines = append(lines, faults.PlanNotes(s)...)
+	lines = slices.Concat(lines, faults.PlanNotes(s), api.RestoredCopyNotes(s))
 	var notes settingsNotes
 	for _, m := range s.Members {
 		notes.add(m.Node, m.SettingsStatus)

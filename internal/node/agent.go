@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/rollback"
 	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
 	"github.com/holdfast-db/holdfast/internal/node/server"
 	"github.com/holdfast-db/holdfast/internal/node/setaside"
@@ -55,6 +56,7 @@ type agent struct {
 	admin      *commands.Admin
 	proxies    *proxyLink
 	upgrade    *upgrade.Upgrader
+	rollback   *rollback.Runner
 	imports    *pgimport.Runner
 	collations *depcheck.Watcher
 }
@@ -79,6 +81,9 @@ func Run(ctx context.Context, o process.Options) error {
 		if c, ok := errors.AsType[*upgrade.ReleaseChange](err); ok {
 			err = upgrade.SwitchRelease(ctx, &o, *c)
 		}
+		if errors.Is(err, rollback.ErrElected) {
+			err = rollback.Install(ctx, o)
+		}
 		switch {
 		case errors.Is(err, process.ErrRemoved):
 			return guard.StopRemoved(ctx, o, err)
@@ -92,7 +97,7 @@ func Run(ctx context.Context, o process.Options) error {
 func restarts(cause error) bool {
 	_, yields := errors.AsType[*setaside.Yield](cause)
 	_, switchesRelease := errors.AsType[*upgrade.ReleaseChange](cause)
-	return yields || switchesRelease || errors.Is(cause, process.ErrRestart)
+	return yields || switchesRelease || errors.Is(cause, rollback.ErrElected) || errors.Is(cause, process.ErrRestart)
 }
 
 // runOnce runs one process. It leaves a reloaded configuration in o for the next.
@@ -169,6 +174,7 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	}
 	a.Work.Go(func() { a.imports.Run(ctx) })
 	a.Work.Go(func() { a.upgrade.Run(ctx) })
+	a.Work.Go(func() { a.rollback.Run(ctx) })
 	a.Work.Go(func() { a.collations.Run(ctx) })
 	a.Work.Go(func() { a.reload.applyHeldRules(ctx); a.reload.watchNodeFile(ctx) })
 	a.Work.Go(func() { a.Platform().Run(ctx, ctl) })

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/depcheck"
 	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -25,6 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/recovery"
+	"github.com/holdfast-db/holdfast/internal/node/rollback"
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -97,6 +99,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
+		Restored: func() *staging.Restored { return a.rollback.Restored() },
 	})
 	a.reload.notify = a.status.Notifications
 	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })
@@ -115,6 +118,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Status: a.status, Backups: backups, Proxies: hub, Imports: a.imports,
 		Config: a.reload.config, HasDamagedPages: a.pages.damaged, FlushArchive: a.archive.flushArchive,
 	})
+	a.rollback = rollback.New(p, a.obs, a.store, a.client, a.inst, rollback.Parts{Status: a.status, Backups: backups, Proxies: hub, Importing: a.imports.Active})
 }
 
 func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/rollback"
 	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
@@ -143,11 +144,20 @@ func (l *eventLoop) step(s cluster.State, e cluster.Event) cluster.State {
 		l.Cancel(&upgrade.ReleaseChange{State: v.ClusterState, Sound: l.soundDirectory()})
 		return s
 	}
+	if l.inst != nil && v.Known && l.copyIsElected(v.ClusterState) { // these would use the wrong data directory
+		l.Cancel(rollback.ErrElected)
+		return s
+	}
 	l.viewChanged(l.obs.RecordView(v), v)
 	for _, x := range effects {
 		l.do(x)
 	}
 	return s
+}
+
+func (l *eventLoop) copyIsElected(r cluster.ClusterState) bool {
+	restored := l.inst.Restored()
+	return restored != nil && r.Rollback.Elects(cluster.Member{Node: l.Self, Incarnation: restored.Incarnation})
 }
 
 // viewChanged notifies the parts that follow the core's view.

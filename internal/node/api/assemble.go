@@ -45,7 +45,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 		s.Mode = "required"
 	}
 	s.Quorum, _ = r.Quorum()
-	s.Upgrade, s.Planned = upgradeOf(r.Upgrade), mergePlans(answers)
+	s.Upgrade, s.Rollback, s.Planned = upgradeOf(r.Upgrade), rollbackOf(r.Rollback), mergePlans(answers)
 	for _, m := range r.S {
 		s.S = append(s.S, string(m.Node))
 	}
@@ -105,6 +105,9 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
 	m.Disks, m.Certificates, m.CatchUp, m.Overloaded = l.Disks, l.Certificates, l.CatchUp, l.Overloaded
 	m.Crash, m.SavedWAL, m.Problem = l.Crash, l.SavedWAL, l.Postgres.Problem
+	if l.Restored != nil {
+		m.RestoredCopy = l.Restored.Made
+	}
 	if m.Pages = l.Pages; l.Notify != nil {
 		m.Notify = l.Notify.Status
 	}

@@ -18,6 +18,7 @@ const (
 	PlanPause      PlanKind = "pause"
 	PlanRebuild    PlanKind = "reinit"
 	PlanUpgrade    PlanKind = "upgrade"
+	PlanRollback   PlanKind = "rollback"
 )
 
 // Limit is how long the work may take before its effects count as faults.
@@ -27,7 +28,7 @@ func (k PlanKind) Limit() time.Duration {
 		return time.Minute
 	case PlanRestart:
 		return 2 * time.Minute
-	case PlanStop, PlanFence:
+	case PlanStop, PlanFence, PlanRollback:
 		return 10 * time.Minute
 	case PlanPause, PlanRebuild, PlanUpgrade:
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 )
@@ -72,6 +73,8 @@ type Local struct {
 	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
+
+	Restored *staging.Restored `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
 
 	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 
@@ -132,6 +135,8 @@ type Member struct {
 	Crash    *postmaster.Crash   `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
 	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // the diverged WAL that it keeps
 
+	RestoredCopy time.Time `json:"restored_copy,omitzero"` // when it made the copy that it holds for a rollback
+
 	Disks        []diskusage.Volume `json:"disks,omitempty"`
 	Certificates []Certificate      `json:"certificates,omitempty"`
 
@@ -190,6 +195,8 @@ type Status struct {
 	Proxies []Proxy  `json:"proxies,omitempty"`
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 
+	Rollback *Rollback `json:"rollback,omitempty"`
+
 	Archive  backup.Status    `json:"archive,omitzero"`
 	Backups  *backup.Overview `json:"backup_overview,omitempty"` // absent unless the primary answers
 	Warnings []string         `json:"warnings,omitempty"`        // risks in the configuration; the cluster may still be healthy
@@ -205,7 +212,7 @@ type Degraded struct {
 
 // Stopped reports whether Postgres is fenced on every member, as after `cluster stop`.
 func (s *Status) Stopped() bool {
-	return s.Known && !s.Upgrade.Active() && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
+	return s.Known && !s.Upgrade.Active() && !s.Rollback.Active() && len(s.Members) > 0 && !slices.ContainsFunc(s.Members, func(m Member) bool { return m.Role != RoleWitness && !m.Fenced })
 }
 
 // RecallStop is for an agent that has not read the cluster state since it started, uptime ago, and whose

@@ -162,7 +162,7 @@ func (s *Status) waiting(answers []*Local) {
 	case !s.Known:
 		s.describeStartup(answers)
 		return
-	case s.describeUpgrade():
+	case s.describeUpgrade(), s.describeRollback():
 		return
 	case s.Stopped() && s.Majority():
 		say("Postgres is fenced on every member: run `holdfast cluster start`")

@@ -55,7 +55,7 @@ func (s *Service) saveFindings(st Status, saved *Status) {
 func (t *term) standing(ctx context.Context) archive.Standing {
 	s := t.service
 	own, state := s.Status(), s.State().ClusterState
-	out := archive.Standing{Cold: own.ArchivedLSN == 0, Refused: own.Diverged}
+	out := archive.Standing{Cold: own.ArchivedLSN == 0, Refused: own.Diverged, GivenUp: givenUp(state)}
 	for _, b := range state.Chain {
 		if b.Forced {
 			out.Forced = b.Timeline

@@ -122,11 +122,19 @@ func (s *Service) commandBacklog() error {
 // Drain asks a stopped primary through send whether its last commit is archived, until it is or
 // the time is up.
 func Drain(ctx context.Context, within time.Duration, send func(Request) (Response, error)) error {
-	for began := time.Now(); ; {
+	return retry(ctx, within, func() error {
 		out, err := send(Request{Op: OpDrain})
 		if err == nil && out.Error != "" {
 			err = errors.New(out.Error)
 		}
+		return err
+	})
+}
+
+// retry returns the last error of try, also when ctx ends.
+func retry(ctx context.Context, within time.Duration, try func() error) error {
+	for began := time.Now(); ; {
+		err := try()
 		if err == nil || time.Since(began) > within || !wait(ctx, 500*time.Millisecond, nil) {
 			return err
 		}

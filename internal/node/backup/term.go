@@ -106,7 +106,7 @@ func (t *term) archive() error {
 	shipper := ship.New(ship.Config{Archive: a, Source: src, Began: xlog.LSN(control.Redo), Identity: id, WALDir: s.walDir(),
 		Timeline: t.timeline, Epoch: uint64(t.epoch), Interval: t.settings.policy.Interval, Log: s.Log,
 		CheckInterval: t.settings.checkInterval(), Standing: t.standing, AwaitConfirmed: t.awaitConfirmed, PredecessorUntil: t.predecessorUntil(),
-		Starts: s.starts, Reports: s.reports, Committed: s.noteStart})
+		RolledBack: rolledBack(s.State().ClusterState.Chain), Starts: s.starts, Reports: s.reports, Committed: s.noteStart})
 	onDataDisk := sameFileSystem(t.settings.Directory(), s.DataDir)
 	t.mu.Lock()
 	t.shipper, t.store, t.onDataDisk = shipper, a, onDataDisk

@@ -16,10 +16,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
-// A backup or a verification keeps several CPUs busy, so it runs in a child process at Postgres's
+// A backup, a verification or a restore keeps several CPUs busy, so it runs in a child process at Postgres's
 // priority. That is the agent's own program file, so their messages need no version.
 
 // WorkerCommand is the hidden command that calls Work.
@@ -35,8 +36,10 @@ type order struct {
 	ScratchDir     string
 	BinDir, OSUser string
 
-	Verify string       // a backup's ID
-	Backup *backupOrder // if it is no verification
+	// One of these is set.
+	Verify  string // a backup's ID
+	Backup  *backupOrder
+	Restore *RestoreOrder
 }
 
 type backupOrder struct {
@@ -65,6 +68,11 @@ type zeroedPage struct {
 type result struct {
 	Response
 	Damaged bool // Postgres could not read its own files
+
+	Kind     FailureKind
+	Location restore.Location
+	Restored restore.Result
+	Limits   wal.Limits // of Restored
 }
 
 // workerStopTimeout lets a cancelled worker delete its uploads or stop its scratch server.
@@ -88,7 +96,7 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 	if err := priority.Start(cmd); err != nil {
 		return result{}, fmt.Errorf("start the backup worker: %w", err)
 	}
-	if o.Backup == nil {
+	if o.Verify != "" {
 		watching, stop := context.WithCancel(ctx)
 		defer stop()
 		go s.watchPrograms(watching, cmd.Process.Pid)
@@ -165,13 +173,17 @@ func Work(ctx context.Context, input io.Reader, output io.Writer) error {
 	}()
 	var r result
 	a, err := archive.Open(ctx, w.Archive, w.Cluster)
-	if err == nil && w.Backup != nil {
+	switch {
+	case err != nil:
+	case w.Backup != nil:
 		r.Backup, err = w.backUp(ctx, a)
-	} else if err == nil {
+	case w.Restore != nil:
+		err = w.restore(ctx, a, &r)
+	default:
 		r.Verification, err = w.verify(ctx, a)
 	}
 	if err != nil {
-		r.Error, r.Damaged = err.Error(), w.Backup != nil && suggestsDamage(err)
+		r.Error, r.Kind, r.Damaged = err.Error(), KindOf(err), w.Backup != nil && suggestsDamage(err)
 	}
 	w.send(report{Result: &r})
 	return nil
@@ -235,8 +247,10 @@ func (w *worker) backUp(ctx context.Context, a *archive.Archive) (*archive.Backu
 
 func (w *worker) verify(ctx context.Context, a *archive.Archive) (*archive.Verification, error) {
 	v, err := restore.Verify(ctx, a, restore.VerifyOptions{Options: restore.Options{
-		Dir: w.ScratchDir, Backup: w.Verify, BinDir: w.BinDir, OSUser: w.OSUser, Jobs: jobCPUs(), Progress: w.progress,
-		Settings: map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}, // it runs beside the real server
+		Dir: w.ScratchDir, Backup: w.Verify, BinDir: w.BinDir, OSUser: w.OSUser, Jobs: jobCPUs(), Progress: w.progress, Settings: besideServer,
 	}})
 	return &v, err
 }
+
+// besideServer keeps a restored server from taking the real one's memory.
+var besideServer = map[string]string{"shared_buffers": "128MB", "huge_pages": "off"}

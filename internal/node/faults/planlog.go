@@ -100,6 +100,7 @@ func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cl
 	note(v.Restarting, api.PlanRestart, self)
 	note(r.Paused, api.PlanPause, "")
 	note(r.Upgrade.Active(), api.PlanUpgrade, "")
+	note(r.Rollback.Active(), api.PlanRollback, "")
 	// A stopped cluster's members may leave in any way, and reboot together, so that nobody remembers a stop.
 	stopped := r.Stopped()
 	if l.heard == nil {
@@ -118,7 +119,7 @@ func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cl
 			l.entries = slices.DeleteFunc(l.entries, func(e planEntry) bool { return e.Kind == api.PlanStop && e.Node == string(n.ID) })
 		}
 		note(hb.Draining || stopped && !answers && l.heard[n.ID] != heardWorking, api.PlanStop, n.ID)
-		note(n.Fenced && !r.Upgrade.Active(), api.PlanFence, n.ID)
+		note(n.Fenced && !r.Upgrade.Active() && !(r.Rollback.Active() && n.ID == r.Primary.Node), api.PlanFence, n.ID)
 		note(n.Reinit, api.PlanRebuild, n.ID)
 	}
 }
@@ -134,7 +135,7 @@ func isWhole(v cluster.View, heard map[cluster.NodeID]cluster.Heartbeat, e planE
 		switch {
 		case n.ID == r.Primary.Node:
 			return !hb.Leading || !hb.Listening
-		case e.Node != string(n.ID) && e.Kind != api.PlanUpgrade:
+		case e.Node != string(n.ID) && e.Kind != api.PlanUpgrade && e.Kind != api.PlanRollback:
 			return false
 		case !answers || n.Witness:
 			return !answers

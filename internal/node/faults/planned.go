@@ -22,6 +22,8 @@ var (
 func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 	own, all := f.Node == p.Node, p.Kind == api.PlanUpgrade && !p.Back
 	switch {
+	case p.Kind == api.PlanRollback:
+		return expectsOfRollback(s, f)
 	case f.Kind == alarm.MemberDown:
 		return own && p.Kind == api.PlanStop && !p.Back || all && s.Upgrade.Active()
 	case f.Kind == alarm.NoMajority:
@@ -40,6 +42,20 @@ func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 		return all || p.Node == s.Primary && !leftWithoutSuccessor(s, p) || p.Kind == api.PlanSwitchover || s.WasStopped
 	}
 	return false
+}
+
+// expectsOfRollback allows for the standbys to follow after writes have reopened. A member that is
+// down then is a fault, and explains its own effects.
+func expectsOfRollback(s api.Status, f notify.Fault) bool {
+	switch {
+	case f.Kind == alarm.MemberDown, f.Kind == alarm.NoMajority: // the agents restart
+		return s.Rollback.Active()
+	case f.Kind == ArchiveFailing && s.Archive.Failure != "":
+		return false
+	case slices.Contains(withoutPrimary, f.Kind):
+		return s.Rollback.Active()
+	}
+	return f.Kind == alarm.StandbyDown || slices.Contains(withoutStandby, f.Kind)
 }
 
 // leftWithoutSuccessor reports whether a stop of the primary should have ended in a switchover, and has not.

@@ -25,9 +25,16 @@ func StopNow(ctx context.Context, o process.Options) error {
 	if err != nil {
 		return err
 	}
+	err = Stop(ctx, i, cluster.StopPostgres{})
+	return errors.Join(err, i.Close())
+}
+
+// Stop is StopNow for a caller that has the instance.
+func Stop(ctx context.Context, i *instance.Instance, how cluster.StopPostgres) (err error) {
 	done := make(chan cluster.Done, 1)
+	how.ID = 1
 	i.Begin(cluster.RejectClients{}, nil)
-	i.Begin(cluster.StopPostgres{ID: 1}, func(e cluster.Event) {
+	i.Begin(how, func(e cluster.Event) {
 		if d, ok := e.(cluster.Done); ok {
 			done <- d
 		}
@@ -42,7 +49,7 @@ func StopNow(ctx context.Context, o process.Options) error {
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
-	return errors.Join(err, i.Close())
+	return err
 }
 
 // StopPostgres stops this host's Postgres cleanly. The agent must have exited.

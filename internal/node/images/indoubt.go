@@ -14,7 +14,11 @@ import (
 var alarmInDoubt = alarm.Define("commits-in-doubt")
 
 func (w *Watcher) Unwitnessed(ctx context.Context, t cluster.Timeline) []string {
-	own := w.ownMember(w.obs.Latest())
+	v := w.obs.Latest()
+	if v.ClusterState.GaveUp(v.Postgres.History, v.Postgres.End) {
+		return nil
+	}
+	own := w.ownMember(v)
 	for _, h := range w.proc.Roster.Current().Hosts { // a member that has seen this data directory on a later timeline
 		if slices.ContainsFunc(w.obs.LastHeartbeat(h.Name).Seen, func(s cluster.Sighting) bool { return s.Member == own && s.Timeline > t }) {
 			return []string{string(w.proc.Self)}

@@ -102,7 +102,7 @@ func (p *platform) checkStop(ctx context.Context, agent admin.Client) ([]string,
 	}
 	// Without a deletion, the node is shutting down or a probe has failed.
 	deleted := slices.ContainsFunc(members, func(m sibling) bool { return m.name == p.Name && m.stopping })
-	if !deleted || !s.Majority() || s.Stopped() || s.Upgrade.Active() {
+	if !deleted || !s.Majority() || s.Stopped() || s.Upgrade.Active() || s.Rollback.Active() {
 		return nil, nil
 	}
 	names := awaited(p.Name, members)

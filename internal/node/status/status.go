@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -48,8 +49,9 @@ type Sources struct {
 	Certificates      func() []api.Certificate
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
-	Flushing          func() bool   // a restartpoint for a major upgrade is running
-	RecoveryAbandoned func() string // why the last recovery was rolled back
+	Restored          func() *staging.Restored // the copy that a rollback may elect
+	Flushing          func() bool              // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string            // why the last recovery was rolled back
 }
 
 // New returns a Reporter. Its Notifications are not running yet.
@@ -71,7 +73,7 @@ func (r *Reporter) Local() api.Local {
 		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
 	l.AwaitsRaft, l.Busy, l.Unpolled = !r.store.Votes(), v.Busy, v.Unpolled
-	l.Flushing = r.sources.Flushing()
+	l.Flushing, l.Restored = r.sources.Flushing(), r.sources.Restored()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.Failovers()

@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,6 +27,15 @@ type Layout struct {
 	WAL         string            `json:"wal,omitempty"`
 	Tablespaces map[uint32]string `json:"tablespaces,omitempty"` // by OID
 	Links       map[string]string `json:"links,omitempty"`       // others at the top, such as log
+}
+
+// Locations returns those of the tablespaces and of the WAL.
+func (l Layout) Locations() []string {
+	all := slices.Collect(maps.Values(l.Tablespaces))
+	if l.WAL != "" {
+		all = append(all, l.WAL)
+	}
+	return all
 }
 
 // Read returns the layout of dataDir, without locations that move with it: those inside it, and

@@ -4,6 +4,7 @@ package rebuild
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -92,6 +93,9 @@ func (rb *Rebuilder) Reclone(ctx context.Context, x cluster.Reclone) error {
 		return err
 	}
 	defer unlock()
+	if err := rb.staging.DiscardRestored(); err != nil {
+		return fmt.Errorf("remove the restored copy: %w", err)
+	}
 	if rb.link.of != x.Upstream {
 		rb.link = linkProgress{of: x.Upstream}
 	}

@@ -91,8 +91,12 @@ func (sa *Area) Finish(n cluster.Incarnation) error {
 // leftovers is the only reader of what an earlier agent process has left.
 func (sa *Area) leftovers() (change.Leftovers, error) {
 	pending, err := datadir.ReadIncarnation(sa.data.PendingIncarnationPath())
-	return change.Leftovers{Pending: pending, Staged: datadir.IncarnationIn(sa.NewDir()), InPlace: datadir.IncarnationIn(sa.DataDir),
-		Directory: fileops.Exists(sa.DataDir), HasData: sa.data.HasDataDir()}, err
+	left := change.Leftovers{Pending: pending, Staged: datadir.IncarnationIn(sa.NewDir()), InPlace: datadir.IncarnationIn(sa.DataDir),
+		Directory: fileops.Exists(sa.DataDir), HasData: sa.data.HasDataDir()}
+	if r := sa.Restored(); r != nil {
+		left.Restored = r.Incarnation
+	}
+	return left, err
 }
 
 // Recover runs when the agent starts. It installs an upgraded directory whose incarnation is elected,
@@ -104,6 +108,7 @@ func (sa *Area) Recover(elected cluster.Incarnation) error {
 	if err := sa.swapConversion(elected); err != nil {
 		return err
 	}
+	sa.loadRestored()
 	left, err := sa.leftovers()
 	if err != nil {
 		return err
@@ -112,6 +117,8 @@ func (sa *Area) Recover(elected cluster.Incarnation) error {
 		switch step {
 		case change.SwapData:
 			err = sa.Swap()
+		case change.SwapCopy:
+			err = sa.swapRestored()
 		case change.SettleLayout:
 			sa.Log.Info("resuming installation of the data directory")
 			err = sa.Settle()

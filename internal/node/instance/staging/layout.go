@@ -3,7 +3,6 @@ package staging
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -53,9 +52,9 @@ func (sa *Area) NearlyFull(l *Layout) bool {
 func (sa *Area) PlanLayout(tablespaces []Placement, resume bool) (*Layout, error) {
 	old, current := sa.data.RecordLayout()
 	l := &Layout{old: old, Tablespaces: tablespaces}
-	known := append(slices.Collect(maps.Values(old.Tablespaces)), old.WAL)
+	known := old.Locations()
 	if current {
-		l.owned = slices.DeleteFunc(slices.Clone(known), func(dir string) bool { return dir == "" || usedByAServer(dir) })
+		l.owned = slices.DeleteFunc(slices.Clone(known), sa.usedByAnotherServer)
 	}
 	round := "-" + strconv.FormatInt(time.Now().UnixNano(), 36)
 	place := func(x *Placement, location string) {
@@ -66,7 +65,7 @@ func (sa *Area) PlanLayout(tablespaces []Placement, resume bool) (*Layout, error
 		switch {
 		case err == nil && (len(copies) == 0 || slices.Contains(l.owned, location)):
 			x.location, x.Dir = location, disklayout.Stage(location, "")
-		case err == nil && slices.Contains(known, location) && !usedByAServer(location): // a data directory that was moved away may need them
+		case err == nil && slices.Contains(known, location) && !sa.usedByAnotherServer(location): // a data directory that was moved away may need them
 			x.location, x.Dir = location, disklayout.Stage(location, round)
 			sa.Log.Warn("keeping the files of an earlier data directory beside the new one's; if you delete them, leave the directory in use",
 				"location", location, "first", copies[0], "in_use", x.Dir)
@@ -102,12 +101,18 @@ func checkWritable(dir string) error {
 	return os.Remove(probe)
 }
 
-// usedByAServer reports whether a Postgres on this host uses dir. This node's is stopped.
-func usedByAServer(dir string) bool {
+// usedByAnotherServer reports whether a Postgres on this host, other than this node's, uses dir.
+func (sa *Area) usedByAnotherServer(dir string) bool {
 	return slices.ContainsFunc(proc.PIDs(), func(pid int) bool {
 		_, name, _ := proc.ReadStat(pid)
-		return (name == "postgres" || name == "postmaster") && disklayout.UsedByProcess(pid, dir)
+		return (name == "postgres" || name == "postmaster") && disklayout.UsedByProcess(pid, dir) && !sa.worksInDataDir(pid)
 	})
+}
+
+func (sa *Area) worksInDataDir(pid int) bool {
+	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
+	own, ownErr := os.Stat(sa.DataDir)
+	return err == nil && ownErr == nil && os.SameFile(cwd, own)
 }
 
 // adoptStages gives the tablespaces of an interrupted attempt the names that l expects.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -27,6 +28,7 @@ const (
 	rehearsalSuffix  = ".holdfast-upgrade-check" // a rehearsal of that
 	linkedSuffix     = ".holdfast-upgrade-link"  // a standby's new version, until it has started once
 	linkSetSuffix    = ".holdfast-upgrade-files" // what the primary keeps for such standbys
+	restoredSuffix   = ".holdfast-rollback"      // a rollback's copy; after an exchange, the old directory
 )
 
 // Area is the staging directories of one data directory.
@@ -36,7 +38,10 @@ type Area struct {
 	data     *datadir.Directory
 	walCache *localwal.Cache
 
-	mu sync.Mutex // held during a rebuild or a cleanup
+	mu sync.Mutex // held during a rebuild, a restore or a cleanup
+
+	restored      atomic.Pointer[Restored]
+	cancelRestore atomic.Pointer[context.CancelCauseFunc] // of a running Restore
 }
 
 // New does no I/O.
@@ -46,7 +51,13 @@ func New(en *pgenv.Env, config *pgconf.Config, data *datadir.Directory, walCache
 
 // Lock reserves the area for one rebuild.
 func (sa *Area) Lock(ctx context.Context) (unlock func(), err error) {
-	if err := wait.Until(ctx, 20*time.Millisecond, sa.mu.TryLock); err != nil {
+	err = wait.Until(ctx, 20*time.Millisecond, func() bool {
+		if cancel := sa.cancelRestore.Load(); cancel != nil {
+			(*cancel)(errRebuilding)
+		}
+		return sa.mu.TryLock()
+	})
+	if err != nil {
 		return nil, err
 	}
 	return sa.mu.Unlock, nil

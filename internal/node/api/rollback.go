@@ -1,0 +1,177 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+)
+
+// PathRollback takes a RollbackRequest, on the admin socket and between agents.
+const PathRollback = "/rollback"
+
+// RollbackOp is the kind of a RollbackRequest.
+type RollbackOp string
+
+// The operations. The primary answers the first six, in this order.
+const (
+	RollbackLocate  RollbackOp = "locate"
+	RollbackRestore RollbackOp = "restore" // start the members' restores, or report on them
+	RollbackPreview RollbackOp = "preview"
+	RollbackStart   RollbackOp = "start"
+	RollbackFinish  RollbackOp = "finish"  // the command has printed the outcome
+	RollbackDiscard RollbackOp = "discard" // in place of RollbackStart
+
+	RollbackRestoreMember RollbackOp = "restore-member"
+	RollbackConfirmMember RollbackOp = "confirm-member" // check the copy just before writes stop
+	RollbackDiscardMember RollbackOp = "discard-member"
+)
+
+// RollbackRequest is a step of `holdfast cluster rollback`.
+type RollbackRequest struct {
+	Op        RollbackOp `json:"op"`
+	Forwarded bool       `json:"forwarded,omitempty"`
+
+	// For RollbackLocate.
+	Target   restore.Target   `json:"target,omitzero"`
+	Timeline cluster.Timeline `json:"timeline,omitempty"`
+	Backup   string           `json:"backup,omitempty"`
+	// AgeIdentity is the private key of an encrypted archive. No agent stores it.
+	AgeIdentity []byte `json:"age_identity,omitempty"`
+
+	Location restore.Location `json:"location,omitzero"`
+	Attempt  string           `json:"attempt,omitempty"` // a member repeats a failed restore only for another one
+
+	// For RollbackStart, from the preview.
+	Copy  cluster.Incarnation `json:"copy,omitempty"`
+	Typed string              `json:"typed,omitempty"`
+	// Since is that of the last rollback at the preview, or for RollbackFinish that of the finished one.
+	Since uint64 `json:"since,omitempty"`
+}
+
+// RollbackReply answers a RollbackRequest.
+type RollbackReply struct {
+	Error   string             `json:"error,omitempty"`
+	Kind    backup.FailureKind `json:"error_kind,omitempty"`
+	Unknown bool               `json:"unknown,omitempty"` // the request may have had its effect despite Error
+
+	Location restore.Location `json:"location,omitzero"`
+	Members  []RollbackMember `json:"members,omitempty"` // the primary comes first
+	Preview  Preview          `json:"preview,omitzero"`
+	Since    uint64           `json:"since,omitempty"` // of the last rollback
+}
+
+// RollbackMember is the state of one member's restored copy.
+type RollbackMember struct {
+	Node        string             `json:"node"`
+	Needed      bool               `json:"needed"` // see change.NeedsCopy
+	Unreachable bool               `json:"unreachable,omitempty"`
+	Error       string             `json:"error,omitempty"`
+	Kind        backup.FailureKind `json:"error_kind,omitempty"`
+	Progress    *archive.Progress  `json:"progress,omitempty"` // while it restores
+	Copy        *staging.Restored  `json:"copy,omitempty"`
+}
+
+// Preview is the primary's copy as a user can inspect it.
+type Preview struct {
+	Node      string  `json:"node"`
+	SocketDir string  `json:"socket_directory,omitempty"` // of a read-only server on port 5432
+	Error     string  `json:"error,omitempty"`            // why there is none, or Changes is incomplete
+	Changes   Changes `json:"changes"`
+}
+
+// Changes is what a rollback changes apart from tables.
+type Changes struct {
+	RolesRemoved      []string `json:"roles_removed,omitempty"`
+	RolesRestored     []string `json:"roles_restored,omitempty"`
+	PasswordsReverted []string `json:"passwords_reverted,omitempty"`
+	DatabasesRemoved  []string `json:"databases_removed,omitempty"`
+	DatabasesRestored []string `json:"databases_restored,omitempty"`
+	UnloggedTables    []string `json:"unlogged_tables_emptied,omitempty"`
+	LogicalSlots      []string `json:"logical_slots_dropped,omitempty"`
+	Subscriptions     []string `json:"subscriptions,omitempty"` // of the copy
+}
+
+// Rollback is the running or the last rollback in a Status.
+type Rollback struct {
+	Phase    cluster.RollbackPhase `json:"phase"`
+	Since    uint64                `json:"since"`  // the version of the cluster state that began it
+	Target   string                `json:"target"` // the command's flags
+	Reason   string                `json:"reason,omitempty"`
+	To       Position              `json:"to"`
+	GivenUp  *Position             `json:"given_up,omitempty"` // the end of the old history
+	Reported bool                  `json:"reported,omitempty"` // the command has printed the outcome
+}
+
+// Position is the end of a history.
+type Position struct {
+	Timeline   uint32    `json:"timeline"`
+	LSN        string    `json:"lsn"`
+	LastCommit time.Time `json:"last_commit,omitzero"`
+}
+
+// PositionOf converts p.
+func PositionOf(p cluster.Point) Position {
+	out := Position{Timeline: uint32(p.Timeline), LSN: lsn(p.End)}
+	if p.LastCommit != 0 {
+		out.LastCommit = time.UnixMicro(p.LastCommit).UTC()
+	}
+	return out
+}
+
+func (p Position) String() string {
+	if p.LastCommit.IsZero() {
+		return fmt.Sprintf("LSN %s of timeline %d", p.LSN, p.Timeline)
+	}
+	return fmt.Sprintf("the commit of %s (timeline %d, LSN %s)", p.LastCommit.Local().Format(archive.TimeFormat), p.Timeline, p.LSN)
+}
+
+func rollbackOf(b cluster.Rollback) *Rollback {
+	if b.Phase == "" {
+		return nil
+	}
+	out := &Rollback{Phase: b.Phase, Since: b.Since, Target: b.Target, Reason: b.Reason, To: PositionOf(b.To), Reported: b.Reported}
+	if b.Committed() {
+		out.GivenUp = new(PositionOf(b.GivenUp))
+	}
+	return out
+}
+
+// Active reports whether a rollback is in progress.
+func (b *Rollback) Active() bool { return b != nil && cluster.Rollback{Phase: b.Phase}.Active() }
+
+// Activity says what an active rollback is doing.
+func (b *Rollback) Activity() string {
+	if b.Phase == cluster.RollbackStopping {
+		return "stopping writes, and archiving the last commits"
+	}
+	return "starting the restored state"
+}
+
+// describeRollback reports whether a rollback explains why clients are rejected.
+func (s *Status) describeRollback() (explains bool) {
+	if !s.Rollback.Active() {
+		return false
+	}
+	s.Waiting = append(s.Waiting, fmt.Sprintf("rolling back to %s: %s", s.Rollback.To, s.Rollback.Activity()))
+	return s.Rollback.Phase == cluster.RollbackStopping && s.Majority()
+}
+
+// RestoredCopyNotes names the members whose disks hold a copy that no rollback uses yet.
+func RestoredCopyNotes(s Status) []string {
+	var names []string
+	for _, m := range s.Members {
+		if !m.RestoredCopy.IsZero() {
+			names = append(names, m.Node)
+		}
+	}
+	if names == nil || s.Rollback.Active() {
+		return nil
+	}
+	return []string{"a restored copy for a rollback takes disk space on " + strings.Join(names, ", ") + " for up to a day: remove it with `holdfast cluster rollback --abort`"}
+}

@@ -1,0 +1,180 @@
+package rollback
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+// previewTimeout bounds the replay from the copy's last restartpoint.
+const previewTimeout = 5 * time.Minute
+
+// preview runs a hot standby without an upstream on the copy, and compares it with the running
+// server. A rollback does not depend on it, so its failure is part of the result.
+func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (api.Preview, error) {
+	p := api.Preview{Node: string(c.proc.Self)}
+	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
+	defer cancel()
+	if err := c.lock(ctx); err != nil {
+		return p, err
+	}
+	defer c.directory.Unlock()
+	restored := c.offered()
+	if restored == nil || restored.Incarnation != shown {
+		return p, fmt.Errorf("%s no longer has the restored copy: run the command again", p.Node)
+	}
+	then, err := c.openPreview(ctx, restored)
+	if err == nil {
+		defer session.Close(then)
+		p.SocketDir = c.server.SocketDir
+	}
+	changesErr := c.compare(ctx, then, &p.Changes)
+	if err = errors.Join(err, changesErr); err != nil {
+		p.Error = err.Error()
+	}
+	return p, nil
+}
+
+// openPreview returns a session on the copy once that has replayed all of its WAL.
+func (c *memberCopy) openPreview(ctx context.Context, restored *staging.Restored) (then *pgx.Conn, err error) {
+	if c.server == nil || c.server.Exited() {
+		if err := c.startPreview(ctx, restored); err != nil {
+			return nil, fmt.Errorf("start a server on the copy: %w", err)
+		}
+	}
+	for ; !c.server.Exited(); wait.Sleep(ctx, 50*time.Millisecond) {
+		then, err = c.connectAtEnd(ctx, restored.Stop)
+		if err == nil || ctx.Err() != nil || session.LockedOut(err) {
+			return then, err
+		}
+	}
+	return nil, fmt.Errorf("the server on the copy has exited: %w", errors.Join(err, c.server.Wait()))
+}
+
+func (c *memberCopy) startPreview(ctx context.Context, restored *staging.Restored) error {
+	in, err := localpg.Find(ctx, c.proc.Options.BinDir, 0, c.proc.Options.OSUser)
+	if err != nil {
+		return err
+	}
+	sockets := filepath.Join(c.proc.Config.Run, "copy")
+	if err := os.RemoveAll(sockets); err != nil {
+		return err
+	}
+	if err := os.Mkdir(sockets, 0o700); err != nil {
+		return err
+	}
+	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1"}
+	for i, name := range wal.LimitNames {
+		settings = append(settings, fmt.Sprint(name, "=", restored.Limits[i]))
+	}
+	c.server, err = in.StartIn(c.proc.Ctx, sockets, c.inst.RestoredDir(), settings...)
+	return err
+}
+
+func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *pgx.Conn, err error) {
+	for _, database := range []string{"postgres", "template1"} { // either may have been dropped
+		var login *pgx.ConnConfig
+		if login, err = c.server.Login(pgname.RoleAgent, database, pgsession.Superuser(c.inst.Major())); err != nil {
+			return nil, err
+		}
+		if then, err = pgx.ConnectConfig(ctx, login); err == nil {
+			break
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	var replayed bool
+	err = then.QueryRow(ctx, "SELECT pg_last_wal_replay_lsn() >= $1::pg_lsn", end.Text()).Scan(&replayed)
+	if err == nil && !replayed {
+		err = errors.New("the copy has not replayed its WAL in time")
+	}
+	if err != nil {
+		session.Close(then)
+		return nil, err
+	}
+	return then, nil
+}
+
+// compare fills out as far as it can. then is nil if the copy has no server.
+func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Changes) error {
+	now, err := c.inst.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer session.Close(now)
+	slots, err := logical.Slots(ctx, now, c.inst.Major())
+	if err != nil {
+		return fmt.Errorf("list the logical slots: %w", err)
+	}
+	for _, s := range slots {
+		out.LogicalSlots = append(out.LogicalSlots, s.Name)
+	}
+	if out.UnloggedTables, err = c.inst.UnloggedTables(ctx); err != nil {
+		return fmt.Errorf("list the unlogged tables: %w", err)
+	}
+	if then == nil {
+		return nil
+	}
+	const rolesSQL = "SELECT rolname::text, encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') FROM pg_authid"
+	if out.RolesRemoved, out.RolesRestored, out.PasswordsReverted, err = difference(ctx, now, then, rolesSQL); err != nil {
+		return fmt.Errorf("compare the roles: %w", err)
+	}
+	if out.DatabasesRemoved, out.DatabasesRestored, _, err = difference(ctx, now, then, "SELECT datname::text, '' FROM pg_database"); err != nil {
+		return fmt.Errorf("compare the databases: %w", err)
+	}
+	subscriptions, err := valuesByName(ctx, then, "SELECT subname::text, '' FROM pg_subscription")
+	out.Subscriptions = slices.Sorted(maps.Keys(subscriptions))
+	return err
+}
+
+// difference runs a query for names and values on both servers.
+func difference(ctx context.Context, now, then *pgx.Conn, sql string) (onlyNow, onlyThen, changed []string, err error) {
+	present, err := valuesByName(ctx, now, sql)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	past, err := valuesByName(ctx, then, sql)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(present)) {
+		switch was, existed := past[name]; {
+		case !existed:
+			onlyNow = append(onlyNow, name)
+		case was != present[name]:
+			changed = append(changed, name)
+		}
+		delete(past, name)
+	}
+	return onlyNow, slices.Sorted(maps.Keys(past)), changed, nil
+}
+
+func valuesByName(ctx context.Context, c *pgx.Conn, sql string) (map[string]string, error) {
+	values := map[string]string{}
+	var name, value string
+	rows, _ := c.Query(ctx, sql) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, []any{&name, &value}, func() error {
+		values[name] = value
+		return nil
+	})
+	return values, err
+}
