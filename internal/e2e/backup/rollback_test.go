@@ -225,7 +225,7 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 	}{
 		{"restoring", func(n *clustertest.Node) bool { return exists(n.DataDir() + ".holdfast-rollback/base") }},
 		{"stopping", inPhase(cluster.RollbackStopping)},
-		{"swapping", func(n *clustertest.Node) bool { return exists(filepath.Join(n.StateDir(), "incarnation.pending")) }},
+		{"swapping", func(n *clustertest.Node) bool { return exists(filepath.Join(n.StateDir(), "incarnation.next")) }},
 		{"starting", inPhase(cluster.RollbackStarting)},
 	} {
 		for _, all := range []bool{true, false} {
