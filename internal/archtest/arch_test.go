@@ -147,7 +147,7 @@ var agentLayers = [][]string{
 	{"process"},
 	{"store", "guard", "depcheck"},
 	{"setaside", "status"},
-	{"membersync", "images", "upgrade", "server"},
+	{"membersync", "images", "upgrade", "rollback", "server"},
 	{"recovery"},
 	{"bootstrap", "commands"},
 }

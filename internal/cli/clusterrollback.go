@@ -77,6 +77,7 @@ func rollbackError(err error) error {
 		return withCode(exitUsage, err)
 	case backup.FailureNoSpace:
 		return withCode(exitRefused, err)
+	case backup.FailureOutage:
 	}
 	return adminError(err)
 }
@@ -143,7 +144,7 @@ func (b rollbackCmd) prepare(ctx context.Context, name string) (q api.RollbackRe
 	case ctx.Err() != nil:
 		fmt.Fprintln(b.env.Stderr, "Nothing has changed, and the members go on restoring. Run the command again to continue. "+copyStays)
 		return q, plan, ctx.Err()
-	case backup.KindOf(err) != "": // another attempt would fail too
+	case !slices.Contains([]backup.FailureKind{"", backup.FailureOutage}, backup.KindOf(err)): // another attempt would fail too
 		_, _ = b.Ask(ctx, api.RollbackRequest{Op: api.RollbackDiscard}) // otherwise they expire
 		return q, plan, err
 	case err != nil:

@@ -1,13 +1,20 @@
 package backup
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -30,6 +38,11 @@ type rollbackOutput struct {
 	Copies      []string
 	Warnings    []string
 	UndoCommand string `json:"undo_command"`
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 // newOrders configures a cluster with an archive.
@@ -64,7 +77,7 @@ func (c fixture) wantOrders(count int, allowed ...string) {
 	c.t.Helper()
 	c.AwaitHealthy()
 	for _, n := range c.Nodes {
-		if _, err := os.Stat(n.DataDir()); err == nil {
+		if exists(n.DataDir()) {
 			c.awaitTrue(n, fmt.Sprintf("SELECT (%s) = %d", countOrders, count))
 		}
 	}
@@ -181,7 +194,21 @@ func TestRollbackWithoutAMember(t *testing.T) {
 
 func TestRollbackReopensTheOldState(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newOrders(t, clustertest.Options{})
+	s3 := s3test.Start(t)
+	bucket, err := url.Parse(s3.Endpoint)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var upWhile atomic.Pointer[string] // a file
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if file := upWhile.Load(); file != nil && !exists(*file) {
+			http.Error(w, "down", http.StatusServiceUnavailable)
+			return
+		}
+		httputil.NewSingleHostReverseProxy(bucket).ServeHTTP(w, r)
+	}))
+	t.Cleanup(front.Close)
+	c := newCluster(t, clustertest.Options{InitFlags: s3Flags(s3, front.URL)})
 	c.fillOrders()
 	target, primary := c.deleteOrders(), c.Primary()
 	c.wantText(primary.Run("cluster", "rollback", "--to-time=2001-01-01").String(), "before the end of backup", "Restorable:")
@@ -195,14 +222,12 @@ func TestRollbackReopensTheOldState(t *testing.T) {
 	primary.MustRun("cluster", "rollback", "--abort")
 	c.wantOrders(10)
 
-	// The archive takes WAL, but not the record of the rollback.
+	// The bucket fails just when the primary stops.
 	load := c.StartLoad()
-	c.rollBack(primary, target, "--dry-run")
-	records := filepath.Join(c.Dir, "archive", clustertest.Name, "holdfast", "lost")
-	c.must(os.Symlink("/nowhere", records))
+	upWhile.Store(new(filepath.Join(primary.DataDir(), "postmaster.pid")))
 	c.wantText(primary.Run("cluster", "rollback", target, "--yes").String(), "abandoned", "accepts writes on the old state", "the archive could not catch up")
 	load.Verify()
-	c.must(os.Remove(records))
+	upWhile.Store(nil)
 	c.wantText(primary.Run("cluster", "rollback", target).String(), "The last rollback was abandoned", "add --yes")
 	c.rollBack(primary, target, "--yes")
 	c.wantOrders(100)
@@ -212,7 +237,6 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newOrders(t, clustertest.Options{})
 	c.fillOrders()
-	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
 	inPhase := func(phase cluster.RollbackPhase) func(*clustertest.Node) bool {
 		return func(n *clustertest.Node) bool {
 			s, _ := n.Status()
@@ -309,4 +333,35 @@ func TestRollbackKeepsDisks(t *testing.T) {
 	a.MustRun("backup", "create")
 	a.MustRun("backup", "prune", "--keep", "1")
 	c.wantBranch("10", keyFlag, fmt.Sprint("--timeline=", done.GivenUp.Timeline))
+}
+
+// BenchmarkRollback measures how long writes stop. pgbench runs for half a minute between the last
+// checkpoint and the target, and the new primary replays that WAL again.
+//
+//	HOLDFAST_BENCH_MB=5120 HOLDFAST_DISK=1 go test ./internal/e2e/backup -run '^$' -bench Rollback -benchtime 1x -timeout 1h
+func BenchmarkRollback(b *testing.B) {
+	megabytes, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BENCH_MB"), "100"))
+	if err != nil {
+		b.Fatal(err)
+	}
+	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, InitFlags: []string{"--archive", b.TempDir()}})
+	pgbench := func(args ...string) {
+		out, err := exec.CommandContext(b.Context(), filepath.Join(c.BinDir, "pgbench"), append(args, c.Primary().AppDSN())...).CombinedOutput()
+		if err != nil {
+			b.Fatalf("%v: %s", err, out)
+		}
+	}
+	pgbench("-i", "-s", strconv.Itoa(max(megabytes/15, 1)), "-I", "dtGvp")
+	c.AwaitHealthy()
+	c.Primary().MustRun("backup", "create")
+	load := c.StartLoad()
+	pgbench("-n", "-c", "4", "-T", "30")
+	target := time.Now()
+	c.Primary().Exec(clustertest.AppUser, "DROP TABLE public.pgbench_accounts")
+	c.Primary().MustRun("cluster", "rollback", "--yes", "--to-time", target.Format(time.RFC3339Nano))
+	b.ReportMetric(time.Since(target).Seconds(), "s-command")
+	load.AwaitWrites()
+	load.Stop()
+	b.ReportMetric(load.Acks().LongestGap(target).Seconds(), "s-downtime")
+	b.Log(c.Primary().Exec(clustertest.AppUser, "SELECT pg_size_pretty(pg_database_size(current_database()))"))
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
@@ -61,6 +62,25 @@ func TestAllVolumesLost(t *testing.T) {
 	r.helm("install", archiveValues(endpoint, "pg2", "pg/db"), "--wait")
 	l.verify(l.uri)
 	r.awaitBackup()
+}
+
+func TestClusterRollback(t *testing.T) {
+	t.Parallel()
+	r := newRelease(t, "db")
+	r.helm("install", archiveValues(r.startS3(), "pg", ""), "--wait")
+	r.awaitBackup()
+	l := r.startLoad(r.uri())
+	l.Stop()
+	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+	if _, err := query[int64](l.uri, "DELETE FROM writes RETURNING 1::bigint"); err != nil {
+		t.Fatal(err)
+	}
+	r.holdfast("db-1", "cluster", "rollback", target, "--yes")
+	l.verify(l.uri)
+	r.await("a failover to be ready", func(s api.Status) bool { return s.FailoverReady && len(s.S) == 2 })
+	if restarts := r.kubectl("get", "pods", "-o", "jsonpath={..restartCount}"); strings.Trim(restarts, "0 \n") != "" {
+		t.Errorf("the containers have restarted: %s", restarts)
+	}
 }
 
 const cnpgCluster = `

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ const (
 	FailureDamage  FailureKind = "damage"  // of the archive
 	FailureInvalid FailureKind = "invalid" // the target or the key
 	FailureNoSpace FailureKind = "no-space"
+	FailureOutage  FailureKind = "outage" // any other error of a worker
 )
 
 // RestoreError is a failed restore in a worker.
@@ -88,7 +90,7 @@ func (s *Service) restoreInWorker(ctx context.Context, o RestoreOrder, progress 
 		return r, context.Cause(ctx)
 	}
 	if r.Error != "" {
-		err = &RestoreError{r.Kind, r.Error}
+		err = &RestoreError{cmp.Or(r.Kind, FailureOutage), r.Error}
 	}
 	return r, err
 }

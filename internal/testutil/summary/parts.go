@@ -5,6 +5,7 @@ var dataGuards = []guard{
 	{"failover", in("e2e/node", "PrimaryLosesPower")},
 	{"recovery", in("e2e/lifecycle", "NoRecoveryBesideALivePrimary OldRecoveryIsRolledBack")},
 	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups")...)},
+	{"rollback", in("e2e/backup", "RollbackAndUndo")},
 	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive")},
 	{"repair in place", append(in("node/instance/rebuild", "Repair"), in("archive", "IncrementalBackups/delta")...)},
 	{"import under load", in("e2e/importdb", "Import ApplicationSeesNoChange")},
@@ -54,6 +55,7 @@ var parts = map[string]part{
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery ScheduleRetentionAndCopy")},
+		{"rollback", in("e2e/backup", "RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
@@ -119,7 +121,7 @@ var parts = map[string]part{
 	}},
 
 	"chart": {parallel: 1, guards: []guard{
-		{"the chart", in("e2e/chart", "Install Upgrade PowerOff PodWithoutControlPlane AllVolumesLost InvalidValues PoolValues")},
+		{"the chart", in("e2e/chart", "Install Upgrade PowerOff PodWithoutControlPlane AllVolumesLost ClusterRollback InvalidValues PoolValues")},
 		{"the chart's revisions", in("e2e/chart", `RollbackKeepsMembersAndCredentials PasswordOutlivesItsSecret TemplateAppliedAgain RollbackOfAStuckRollout
 			UpgradeFromTheReleasedChart`)},
 		{"the chart's first week", in("e2e/chart", "DriversReadTheSecret InitSQL LowerLimitAndLargerVolumes")},
