@@ -47,7 +47,7 @@ func syncUndumped(ctx context.Context, p pair) ([]undumped.Change, error) {
 
 // judgeUndumped reports the changes that cannot be repeated. On a managed service only the provider
 // can have made an object in pg_catalog, and the user cannot move it.
-func (r *Report) judgeUndumped(changes []undumped.Change, roles []role) {
+func judgeUndumped(r *Report, changes []undumped.Change, roles []role) {
 	managed := slices.ContainsFunc(roles, func(r role) bool { return isProviderRole(r.Name) || r.Name == "heroku_admin" })
 	var lost []string
 	for _, c := range changes {
@@ -72,14 +72,14 @@ func recheckUndumped(ctx context.Context, p pair) error {
 	}
 	roles, _, err := readRoles(ctx, p.source)
 	var r Report
-	if r.judgeUndumped(changes, roles); err == nil && len(r.Obstacles) > 0 {
+	if judgeUndumped(&r, changes, roles); err == nil && len(r.Obstacles) > 0 {
 		return refuse("%s: %s", r.Obstacles[0].Problem, r.Obstacles[0].Fix)
 	}
 	return err
 }
 
 // describeRoleGrants leaves out the roles that do not arrive, or not with CREATEROLE.
-func (r *Report) describeRoleGrants(grants []undumped.Grant, roles []role) {
+func describeRoleGrants(r *Report, grants []undumped.Grant, roles []role) {
 	attributes := map[string]string{}
 	for _, role := range roles {
 		attributes[role.Name] = role.Attributes

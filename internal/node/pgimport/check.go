@@ -120,6 +120,6 @@ func (r *Runner) examine(ctx context.Context, spec Spec, setStep func(string)) (
 		}
 		return f, report, nil
 	}
-	err = r.host.rehearse(ctx, &transfer{Spec: spec, source: src, dir: r.host.rehearsalDir(), sample: f.source.Bytes > wholeBytes, setStep: setStep}, &report)
+	err = rehearseOnScratch(ctx, &r.host, &transfer{Spec: spec, source: src, dir: r.host.rehearsalDir(), sample: f.source.Bytes > wholeBytes, setStep: setStep}, &report)
 	return f, report, err
 }

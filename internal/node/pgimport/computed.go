@@ -20,7 +20,7 @@ const sameSampleSQL = `SET LOCAL synchronize_seqscans = off; SET LOCAL max_paral
 SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off`
 
 // checkGenerated follows fill, in the same snapshot and with the same limit.
-func (t table) checkGenerated(ctx context.Context, p pair, limit int) error {
+func checkGenerated(ctx context.Context, t table, p pair, limit int) error {
 	for _, name := range t.Columns {
 		if slices.Contains(t.Stored, name) {
 			continue
@@ -29,22 +29,22 @@ func (t table) checkGenerated(ctx context.Context, p pair, limit int) error {
 		if limit > 0 {
 			rows = fmt.Sprintf("(SELECT %s FROM %s LIMIT %d) sample", name, rows, limit)
 		}
-		want, err := t.checksumOf(ctx, p.source, []string{name}, rows)
+		want, err := checksumOf(ctx, t, p.source, []string{name}, rows)
 		if err != nil {
 			return err
 		}
-		got, err := t.checksum(ctx, p.target, []string{name})
+		got, err := checksum(ctx, t, p.target, []string{name})
 		if err != nil {
 			return err
 		}
 		if got != want {
-			return t.explainGenerated(ctx, p, name)
+			return explainGenerated(ctx, t, p, name)
 		}
 	}
 	return nil
 }
 
-func (t table) explainGenerated(ctx context.Context, p pair, name string) error {
+func explainGenerated(ctx context.Context, t table, p pair, name string) error {
 	// An update recomputes only the columns that depend on one which it sets.
 	input, err := value[string](ctx, p.source, `SELECT coalesce((SELECT format('%I = %I', i.attname, i.attname)
 		FROM pg_attribute g JOIN pg_attrdef ON (adrelid, adnum) = (g.attrelid, g.attnum)

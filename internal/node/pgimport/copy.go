@@ -21,7 +21,7 @@ import (
 func (s *session) copy(ctx context.Context) error {
 	st := s.store.state()
 	s.setStep("removing an earlier copy")
-	if err := s.withdraw(ctx); err != nil {
+	if err := dropCopy(ctx, s); err != nil {
 		return err
 	}
 	var p pair
@@ -40,7 +40,7 @@ func (s *session) copy(ctx context.Context) error {
 		return err
 	}
 	// The copy runs under its final name, on which extensions and functions may depend.
-	if err := s.place(ctx); err != nil {
+	if err := placeDatabase(ctx, s); err != nil {
 		return err
 	}
 	if p.target, err = s.host.connect(ctx, st.Database, nil); err != nil {

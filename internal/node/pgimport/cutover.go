@@ -128,7 +128,7 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 		return f, err
 	}
 	began := time.Now()
-	if _, err := s.syncRest(ctx, pairs, "as a rehearsal"); err != nil {
+	if _, err := syncRest(ctx, s, pairs, "as a rehearsal"); err != nil {
 		return f, err
 	}
 	if took := time.Since(began); took > timeout {
@@ -181,7 +181,7 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			if _, err := syncPrivileges(ctx, p); err != nil { // the comparison of the schemas leaves these out
 				return err
 			}
-			final.tables, err = s.syncRest(ctx, pairs, "for the last time")
+			final.tables, err = syncRest(ctx, s, pairs, "for the last time")
 			return err
 		}},
 		{"refreshing materialized views", rel != nil, func(ctx context.Context) error {

@@ -90,7 +90,7 @@ type occupant struct {
 }
 
 // findOccupant returns a zero OID if the name is free.
-func (h *Host) findOccupant(ctx context.Context, admin *pgx.Conn, name string) (o occupant, err error) {
+func findOccupant(ctx context.Context, h *Host, admin *pgx.Conn, name string) (o occupant, err error) {
 	oids, err := column[uint32](ctx, admin, "SELECT oid FROM pg_database WHERE datname = $1", name)
 	if err != nil || len(oids) == 0 {
 		return o, err
@@ -110,8 +110,8 @@ func (h *Host) findOccupant(ctx context.Context, admin *pgx.Conn, name string) (
 	return occupant{oids[0], len(objects) == 0 && noLargeObjects}, err
 }
 
-// rename runs ALTER DATABASE RENAME with a change of state. It ends the sessions that the statements wait for.
-func (s *session) rename(ctx context.Context, admin *pgx.Conn, oids []uint32, change func(*state), statements ...string) error {
+// renameDatabases runs ALTER DATABASE RENAME with a change of state. It ends the sessions that the statements wait for.
+func renameDatabases(ctx context.Context, s *session, admin *pgx.Conn, oids []uint32, change func(*state), statements ...string) error {
 	done := make(chan struct{})
 	var evictor sync.WaitGroup
 	evictor.Go(func() {
@@ -133,8 +133,8 @@ func renameSQL(from, to string) string {
 	return "ALTER DATABASE " + ident(from) + " RENAME TO " + ident(to)
 }
 
-// place gives the copy its name. An empty database of that name is kept until the end.
-func (s *session) place(ctx context.Context) error {
+// placeDatabase gives the copy its name. An empty database of that name is kept until the end.
+func placeDatabase(ctx context.Context, s *session) error {
 	st := s.store.state()
 	if st.PlacedOID != 0 {
 		return nil
@@ -144,7 +144,7 @@ func (s *session) place(ctx context.Context) error {
 		return err
 	}
 	defer closeConn(admin)
-	old, err := s.host.findOccupant(ctx, admin, st.Database)
+	old, err := findOccupant(ctx, &s.host, admin, st.Database)
 	if err != nil {
 		return err
 	}
@@ -161,15 +161,15 @@ func (s *session) place(ctx context.Context) error {
 	if old.OID != 0 {
 		statements = slices.Insert(statements, 0, renameSQL(st.Database, st.replacedName()))
 	}
-	return s.rename(ctx, admin, []uint32{oid, old.OID}, func(st *state) { st.PlacedOID, st.ReplacedOID = oid, old.OID }, statements...)
+	return renameDatabases(ctx, s, admin, []uint32{oid, old.OID}, func(st *state) { st.PlacedOID, st.ReplacedOID = oid, old.OID }, statements...)
 }
 
 func databaseName(ctx context.Context, c *pgx.Conn, oid uint32) (string, error) {
 	return value[string](ctx, c, "SELECT coalesce((SELECT datname::text FROM pg_database WHERE oid = $1), '')", oid)
 }
 
-// withdraw drops the copy and gives the replaced database its name back.
-func (s *session) withdraw(ctx context.Context) error {
+// dropCopy drops the copy and gives the replaced database its name back.
+func dropCopy(ctx context.Context, s *session) error {
 	st := s.store.state()
 	admin, err := s.host.connect(ctx, "postgres", nil)
 	if err != nil {
@@ -182,7 +182,7 @@ func (s *session) withdraw(ctx context.Context) error {
 		if err := cmp.Or(err1, err2); err != nil {
 			return err
 		}
-		if err := s.unsubscribe(ctx); err != nil {
+		if err := unsubscribe(ctx, s); err != nil {
 			return err
 		}
 		var statements []string
@@ -192,7 +192,7 @@ func (s *session) withdraw(ctx context.Context) error {
 		if placed == st.Database && replaced == st.replacedName() {
 			statements = append(statements, renameSQL(replaced, st.Database))
 		}
-		if err := s.rename(ctx, admin, []uint32{st.PlacedOID, st.ReplacedOID}, func(st *state) { st.PlacedOID, st.ReplacedOID = 0, 0 }, statements...); err != nil {
+		if err := renameDatabases(ctx, s, admin, []uint32{st.PlacedOID, st.ReplacedOID}, func(st *state) { st.PlacedOID, st.ReplacedOID = 0, 0 }, statements...); err != nil {
 			return err
 		}
 	}
@@ -200,7 +200,7 @@ func (s *session) withdraw(ctx context.Context) error {
 }
 
 // unsubscribe drops the subscription without contacting the source.
-func (s *session) unsubscribe(ctx context.Context) error {
+func unsubscribe(ctx context.Context, s *session) error {
 	admin, err := s.host.connect(ctx, "postgres", nil)
 	if err != nil {
 		return err

@@ -155,7 +155,7 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 		return f, err
 	}
 	if spec.Database != "template0" { // it admits nobody
-		if f.occupant, err = h.findOccupant(ctx, admin, spec.Database); err != nil {
+		if f.occupant, err = findOccupant(ctx, h, admin, spec.Database); err != nil {
 			return f, err
 		}
 	}
@@ -258,7 +258,7 @@ func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]Membe
 		all.Go(func() {
 			var m MemberFacts
 			if name == r.host.Self {
-				m = r.host.probe(ctx, needs)
+				m = probeMember(ctx, &r.host, needs)
 			} else if reply, err := r.host.Ask(ctx, name, Request{Version: formatVersion, Op: OpProbe, Needs: &needs}); err != nil {
 				m.Error = err.Error()
 			} else if m = reply.Member; reply.Failure != nil {
@@ -273,9 +273,9 @@ func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]Membe
 	return members
 }
 
-func (h *Host) probe(ctx context.Context, needs Needs) (m MemberFacts) {
+func probeMember(ctx context.Context, h *Host, needs Needs) (m MemberFacts) {
 	var err error
-	if m.Missing, err = h.findMissing(ctx, needs); err != nil {
+	if m.Missing, err = findMissing(ctx, h, needs); err != nil {
 		return MemberFacts{Error: err.Error()}
 	}
 	var fs unix.Statfs_t
@@ -319,7 +319,7 @@ func readLibraries(ctx context.Context, source *pgx.Conn, roles []role) ([]strin
 	return slices.DeleteFunc(slices.Compact(libraries), func(name string) bool { return name == "" }), err
 }
 
-func (h *Host) findMissing(ctx context.Context, needs Needs) ([]string, error) {
+func findMissing(ctx context.Context, h *Host, needs Needs) ([]string, error) {
 	c, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return nil, err

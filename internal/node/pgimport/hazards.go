@@ -78,7 +78,7 @@ func (h hazards) qualifiedBy(prefix string, parts int) (names []string) {
 	return names
 }
 
-func (r *Report) describeHazards(spec Spec, f facts) {
+func describeHazards(r *Report, spec Spec, f facts) {
 	h := f.hazards
 	r.note("These columns hold transaction IDs or WAL positions of the source. This cluster counts on its own, so new rows can sort before old ones, and old ones can "+
 		"seem uncommitted. Let their consumers finish before the cutover, and reset the values and the consumers' positions after it", h.TransactionIDs)
@@ -119,7 +119,7 @@ func (r *Report) describeHazards(spec Spec, f facts) {
 var isImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
 
 // judgeLeftovers recognizes the slots and publications of other imports.
-func (r *Report) judgeLeftovers(f facts) {
+func judgeLeftovers(r *Report, f facts) {
 	for _, name := range union(f.source.Slots, f.hazards.Publications) {
 		switch {
 		case !isImportName(name):

@@ -18,7 +18,7 @@ import (
 // This file reports what the source's collations and encoding mean for the copy.
 
 // describeCollations names the collations whose library differs between the two sides.
-func (r *Report) describeCollations(ctx context.Context, p pair) error {
+func describeCollations(ctx context.Context, r *Report, p pair) error {
 	source, err := collation.Referenced(ctx, p.source)
 	if err != nil {
 		return fmt.Errorf("list the source's collations: %w", err)

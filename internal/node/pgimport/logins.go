@@ -65,7 +65,7 @@ func (s *session) prepareTarget(ctx context.Context, p pair) error {
 	if st.Phase.Opened() { // an observation came too late
 		return nil
 	}
-	if err := s.syncRoles(ctx, p); err != nil {
+	if err := syncRoles(ctx, s, p); err != nil {
 		return err
 	}
 	if err := syncDatabaseRights(ctx, p, st.Database); err != nil {
@@ -97,8 +97,8 @@ func (s *session) proveLogins(ctx context.Context, p pair) error {
 		return err
 	}
 	var r Report
-	r.judgeMemberships(sets)
-	r.judgePasswords(sets, st, readable)
+	judgeMemberships(&r, sets)
+	judgePasswords(&r, sets, st, readable)
 	obstacles, err := tryLogins(ctx, p, s.host.local(), st.Database)
 	if obstacles = append(r.Obstacles, obstacles...); err != nil || len(obstacles) == 0 {
 		return err

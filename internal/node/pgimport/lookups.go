@@ -20,9 +20,9 @@ const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constr
 	JOIN pg_depend ON classid = k.tableoid AND objid = k.oid AND refclassid = 'pg_proc'::regclass AND refobjid >= 16384
 	LEFT JOIN pg_attribute ON contypid <> 0 AND atttypid = contypid WHERE contype = 'c')`
 
-// wave returns the round of the first copy, from 0 to 2, in which t is filled. The tables of
+// copyWave returns the round of the first copy, from 0 to 2, in which t is filled. The tables of
 // extensions come first, and the tables whose constraints may look up rows come last.
-func (t table) wave() int {
+func copyWave(t table) int {
 	switch {
 	case t.Extension:
 		return 0
@@ -36,10 +36,10 @@ func (t table) wave() int {
 // cardinality violation, data exception, constraint violation, object not in prerequisite state and PL/pgSQL error.
 func rejectsRows(err error) bool { return hasClass(err, "21", "22", "23", "55", "P0") }
 
-// blamesSample reports whether copyErr arose only because a rehearsal copies a sample: the target
+// failedOnlyAsSample reports whether copyErr arose only because a rehearsal copies a sample: the target
 // rejected the first limit rows of t, but they satisfy the same constraint on the source.
 // A limit of 0 means a full copy.
-func (t table) blamesSample(ctx context.Context, source *pgx.Conn, limit int, copyErr error) bool {
+func failedOnlyAsSample(ctx context.Context, t table, source *pgx.Conn, limit int, copyErr error) bool {
 	if limit == 0 || !t.Lookups {
 		return false
 	}

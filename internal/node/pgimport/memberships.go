@@ -202,7 +202,7 @@ func total(r role, group string) (m membership, found bool) {
 var dataRoles = []string{"pg_read_all_data", "pg_write_all_data"}
 
 // judgeMemberships compares the memberships that the import may not change.
-func (r *Report) judgeMemberships(s roleSets) {
+func judgeMemberships(r *Report, s roleSets) {
 	var extra []string
 	seen, present := map[[2]string]bool{}, s.present()
 	for _, e := range slices.Concat(edgesOf(s.source), present) {
@@ -249,7 +249,7 @@ func (r *Report) judgeMemberships(s roleSets) {
 }
 
 // describeMemberships notes what the import's own grants mean for the rest of the cluster.
-func (r *Report) describeMemberships(s roleSets) {
+func describeMemberships(r *Report, s roleSets) {
 	var joining, gaining, lost []string
 	want, orphans := s.wanted()
 	for _, e := range want {

@@ -50,7 +50,7 @@ func TestMembershipsOfExistingRoles(t *testing.T) {
 		s := newRoleSets([]role{{Name: "g"}, {Name: "u", MemberOf: c.source}}, []role{{Name: "g"}, {Name: "local"}, {Name: "u", MemberOf: c.target}}, nil, 17)
 		var r Report
 		var fix, note string
-		r.judgeMemberships(s)
+		judgeMemberships(&r, s)
 		for _, o := range r.Obstacles {
 			fix, _, _ = strings.Cut(pretty(o.Fix), " in this cluster")
 		}

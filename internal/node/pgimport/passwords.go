@@ -52,7 +52,7 @@ func (s roleSets) doubtfulPasswords(spec Spec, readable bool) (names []string) {
 }
 
 // judgePasswords refuses the doubtful passwords that the user has not set since the start.
-func (r *Report) judgePasswords(s roleSets, st state, readable bool) {
+func judgePasswords(r *Report, s roleSets, st state, readable bool) {
 	for _, name := range s.doubtfulPasswords(st.Spec, readable) {
 		if have := s.onTarget[name]; !have.usablePassword() || have.salt() == st.KeptSalts[name] {
 			r.refuse("role "+name+" existed in this cluster, and may not have the password that it has on the source",

@@ -34,7 +34,7 @@ func TestKeptPasswordsBlockUntilTheyAreSet(t *testing.T) {
 		st := state{KeptSalts: newRoleSets(source, []role{{Name: "app", Password: own}}, nil, 15).keptSalts()}
 		st.Source.Params, st.Source.Password = map[string]string{"user": "app"}, c.given
 		var r Report
-		if r.judgePasswords(newRoleSets(source, []role{{Name: "app", Password: c.now}}, nil, 15), st, c.readable); (len(r.Obstacles) > 0) != c.blocks {
+		if judgePasswords(&r, newRoleSets(source, []role{{Name: "app", Password: c.now}}, nil, 15), st, c.readable); (len(r.Obstacles) > 0) != c.blocks {
 			t.Errorf("%s: %v", name, r.Obstacles)
 		}
 	}

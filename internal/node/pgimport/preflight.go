@@ -49,7 +49,7 @@ func judge(spec Spec, f facts) Report {
 	for _, tables := range f.routes {
 		r.Tables += len(tables)
 	}
-	r.judgeTarget(spec, f)
+	judgeTarget(&r, spec, f)
 	if f.connectErr != nil {
 		r.refuse(f.connectErr.Error(), "check the connection string, the password, the role's CONNECT privilege and the source's pg_hba.conf; every member must be able to connect")
 		return r
@@ -62,26 +62,26 @@ func judge(spec Spec, f facts) Report {
 	} else if major > f.target.Major {
 		r.refuse(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
 	}
-	r.judgeExclusions(spec, f)
-	r.judgeLeftovers(f)
-	r.judgePrivileges(spec, f)
+	judgeExclusions(&r, spec, f)
+	judgeLeftovers(&r, f)
+	judgePrivileges(&r, spec, f)
 	if !spec.Offline {
-		r.judgeReplication(spec, f)
-		r.judgeTables(spec, f)
+		judgeReplication(&r, spec, f)
+		judgeTables(&r, spec, f)
 	}
-	r.judgeMembers(spec, f)
-	r.judgeUndumped(f.undumped, f.roles.roles)
-	r.describeRoles(spec, f)
-	r.judgeMemberships(f.roleSets)
-	r.describeMemberships(f.roleSets)
-	r.describeRoleGrants(f.roleGrants, f.roles.roles)
-	r.describeUnchecked(spec, f)
-	r.describeHazards(spec, f)
-	r.describeRest(f)
+	judgeMembers(&r, spec, f)
+	judgeUndumped(&r, f.undumped, f.roles.roles)
+	describeRoles(&r, spec, f)
+	judgeMemberships(&r, f.roleSets)
+	describeMemberships(&r, f.roleSets)
+	describeRoleGrants(&r, f.roleGrants, f.roles.roles)
+	describeUnchecked(&r, spec, f)
+	describeHazards(&r, spec, f)
+	describeRest(&r, f)
 	return r
 }
 
-func (r *Report) judgeTarget(spec Spec, f facts) {
+func judgeTarget(r *Report, spec Spec, f facts) {
 	const choose = "choose another name with --database NAME"
 	switch name := spec.Database; {
 	case slices.Contains([]string{"postgres", "template0", "template1"}, name) || strings.HasPrefix(name, "holdfast_import_"):
@@ -98,7 +98,7 @@ func (r *Report) judgeTarget(spec Spec, f facts) {
 	}
 }
 
-func (r *Report) judgeExclusions(spec Spec, f facts) {
+func judgeExclusions(r *Report, spec Spec, f facts) {
 	for _, name := range spec.ExcludeSchemas {
 		if !slices.Contains(f.source.Schemas, name) || strings.HasPrefix(name, "pg_") || name == "information_schema" {
 			r.refuse("the source has no schema "+ident(name)+" that can be left out", "give --exclude-schema the exact name of one schema, and repeat it for more")
@@ -157,7 +157,7 @@ func closedLimit(spec Spec, f facts) int {
 	return 0
 }
 
-func (r *Report) judgePrivileges(spec Spec, f facts) {
+func judgePrivileges(r *Report, spec Spec, f facts) {
 	s, who := f.source, "role "+pretty(f.source.User)
 	if s.Standby {
 		r.refuse("the source is a standby", "connect to its primary")
@@ -200,7 +200,7 @@ func exemptsWALSenders(version int) bool {
 	return !old || version%10000 >= since
 }
 
-func (r *Report) judgeReplication(spec Spec, f facts) {
+func judgeReplication(r *Report, spec Spec, f facts) {
 	const orOffline = "; or use --offline"
 	s := f.source
 	decodes := s.WALLevel == "logical" || s.WALLevel == "replica" && s.Version/10000 >= postgres.AutoLogicalMajor
@@ -241,7 +241,7 @@ func (r *Report) judgeReplication(spec Spec, f facts) {
 }
 
 // judgeIdentities refuses tables without a replica identity, and names those whose changes apply slowly.
-func (r *Report) judgeIdentities(routes map[route][]table) {
+func judgeIdentities(r *Report, routes map[route][]table) {
 	var scanned, indexed []string
 	for _, t := range routes[keyless] {
 		o := Obstacle{Fix: t.identitySQL(), SQL: t.identitySQL(),
@@ -269,8 +269,8 @@ func (r *Report) judgeIdentities(routes map[route][]table) {
 	}
 }
 
-func (r *Report) judgeTables(spec Spec, f facts) {
-	r.judgeIdentities(f.routes)
+func judgeTables(r *Report, spec Spec, f facts) {
+	judgeIdentities(r, f.routes)
 	for _, t := range slices.Concat(f.routes[replicated], f.routes[keyless]) {
 		if owner, foreign := f.source.Unowned[t.Name]; foreign {
 			r.refuse("role "+pretty(f.source.User)+" cannot publish table "+pretty(t.Name)+", which belongs to "+pretty(owner),
@@ -302,7 +302,7 @@ func (r *Report) judgeTables(spec Spec, f facts) {
 	r.note("Logical replication cannot carry these tables, so they are compared and copied while writes are stopped", late)
 }
 
-func (r *Report) judgeMembers(spec Spec, f facts) {
+func judgeMembers(r *Report, spec Spec, f facts) {
 	lacking := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(f.members)) {
 		m := f.members[name]
@@ -339,7 +339,7 @@ func (r *Report) judgeMembers(spec Spec, f facts) {
 	r.note("These extensions change to this cluster's default version", updated)
 }
 
-func (r *Report) describeRoles(spec Spec, f facts) {
+func describeRoles(r *Report, spec Spec, f facts) {
 	var kept, promoted, bypassing, unknown, supers, skipped []string
 	for _, role := range f.roles.roles {
 		if slices.Contains(f.target.Roles, role.Name) {
@@ -380,7 +380,7 @@ func (r *Report) describeRoles(spec Spec, f facts) {
 
 // describeUnchecked names the NOT VALID constraints that an old row can meet after the first copy.
 // Replication checks the domain of every column, and a second copy of a table checks every row.
-func (r *Report) describeUnchecked(spec Spec, f facts) {
+func describeUnchecked(r *Report, spec Spec, f facts) {
 	names := slices.Clone(f.source.UncheckedDomains)
 	for route, tables := range f.routes {
 		for _, t := range tables {
@@ -394,7 +394,7 @@ func (r *Report) describeUnchecked(spec Spec, f facts) {
 		"Correct the rows on the source and run VALIDATE CONSTRAINT, or drop each constraint until after the cutover", names)
 }
 
-func (r *Report) describeRest(f facts) {
+func describeRest(r *Report, f facts) {
 	s := f.source
 	if s.LargeObjects > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))

@@ -29,15 +29,15 @@ const (
 	orphanTime = 15 * time.Second
 )
 
-// rehearse runs the first copy into a scratch server that has this member's programs, settings and
+// rehearseOnScratch runs the first copy into a scratch server that has this member's programs, settings and
 // roles. It adds what it finds to the report. An error means that the answer is unknown.
-func (h *Host) rehearse(ctx context.Context, t *transfer, r *Report) (err error) {
+func rehearseOnScratch(ctx context.Context, h *Host, t *transfer, r *Report) (err error) {
 	t.setStep("starting a scratch server")
 	if t.in, err = h.programs(ctx); err != nil {
 		return err
 	}
 	defer os.RemoveAll(t.dir) //nolint:errcheck // the next check or agent tries again
-	scratch, err := h.startScratch(ctx, t)
+	scratch, err := startScratch(ctx, h, t)
 	if err != nil {
 		return fmt.Errorf("start a scratch server in %s: %w", t.dir, err)
 	}
@@ -46,7 +46,7 @@ func (h *Host) rehearse(ctx context.Context, t *transfer, r *Report) (err error)
 	if t.pair.source, err = t.source.connect(ctx); err != nil {
 		return err
 	}
-	err = t.rehearse(ctx, r)
+	err = rehearseCopy(ctx, t, r)
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return err
@@ -57,7 +57,7 @@ func (h *Host) rehearse(ctx context.Context, t *transfer, r *Report) (err error)
 	return fmt.Errorf("rehearse the copy: %w", err)
 }
 
-func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
+func rehearseCopy(ctx context.Context, t *transfer, r *Report) (err error) {
 	if err := createDatabase(ctx, t.pair.source, t.target, t.Database); err != nil {
 		return err
 	}
@@ -106,10 +106,10 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	if err := tryComparison(ctx, t.pair); err != nil {
 		return err
 	}
-	if err := r.describeCollations(ctx, t.pair); err != nil {
+	if err := describeCollations(ctx, r, t.pair); err != nil {
 		return err
 	}
-	if err := r.describeNameClashes(ctx, t.pair, t.target.major); err != nil {
+	if err := describeNameClashes(ctx, r, t.pair, t.target.major); err != nil {
 		return err
 	}
 	t.setStep("trying the logins")
@@ -126,11 +126,11 @@ func (t *transfer) rehearse(ctx context.Context, r *Report) (err error) {
 	}
 	r.Notes = append(r.Notes, "The database is large, so the rehearsal copied only the first rows of each table.")
 	t.setStep("checking foreign keys")
-	return r.findOrphans(ctx, t.pair.source)
+	return findOrphans(ctx, r, t.pair.source)
 }
 
 // describeNameClashes notes the names that the cluster's version takes for itself.
-func (r *Report) describeNameClashes(ctx context.Context, p pair, major int) error {
+func describeNameClashes(ctx context.Context, r *Report, p pair, major int) error {
 	builtins, err := nameclash.Read(ctx, p.source)
 	if err != nil {
 		return err
@@ -150,7 +150,7 @@ func tryComparison(ctx context.Context, p pair) error {
 	}
 	for _, t := range tables {
 		for _, c := range []*pgx.Conn{p.source, p.target} {
-			_, err := t.checksumOf(ctx, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
+			_, err := checksumOf(ctx, t, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
 			if err != nil && sqlState(err) != undefinedTable { // it was created or dropped during the rehearsal
 				return err
 			}
@@ -181,7 +181,7 @@ const clusterSettingsSQL = `SELECT DISTINCT ON (lower(f.name)) f.name || ' = '''
 	ORDER BY lower(f.name), seqno DESC`
 
 // startScratch sets t.target.
-func (h *Host) startScratch(ctx context.Context, t *transfer) (_ *localpg.Server, err error) {
+func startScratch(ctx context.Context, h *Host, t *transfer) (_ *localpg.Server, err error) {
 	admin, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return nil, err
@@ -251,7 +251,7 @@ WHERE contype = 'f' AND conparentid = 0 AND conrelid IN (SELECT c.oid FROM ` + u
 ORDER BY child.relpages::int8 + parent.relpages`
 
 // findOrphans searches the source for rows that were written while triggers were off.
-func (r *Report) findOrphans(ctx context.Context, source *pgx.Conn) error {
+func findOrphans(ctx context.Context, r *Report, source *pgx.Conn) error {
 	keys, err := records[struct {
 		Name, Schema, Query string
 		Excluded            bool

@@ -39,7 +39,7 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	case q.Version != formatVersion:
 		return reply, refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
 	case q.Op == OpProbe && q.Needs != nil:
-		return Reply{Member: r.host.probe(ctx, *q.Needs)}, nil
+		return Reply{Member: probeMember(ctx, &r.host, *q.Needs)}, nil
 	case v.Primary != r.host.Self && v.Primary != "" && !q.Forwarded:
 		q.Forwarded = true
 		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {

@@ -158,7 +158,7 @@ func tryRoleStatements(ctx context.Context, target *pgx.Conn, statements []strin
 }
 
 // syncRoles creates roles in the transaction that records them, so an abort finds them all.
-func (s *session) syncRoles(ctx context.Context, p pair) error {
+func syncRoles(ctx context.Context, s *session, p pair) error {
 	st := s.store.state()
 	c, readable, err := readCarriedRoles(ctx, p.source)
 	if err != nil {

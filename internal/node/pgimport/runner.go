@@ -226,13 +226,13 @@ func (s *session) run(ctx context.Context) (err error) {
 	case !st.Phase.Active():
 		return nil
 	case st.Phase == PhaseAborting:
-		return s.tearDown(ctx)
+		return tearDown(ctx, s)
 	case st.Phase == PhaseCleanup:
-		return s.cleanUp(ctx)
+		return cleanUp(ctx, s)
 	case st.Cluster != s.host.Cluster:
-		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), s.unsubscribe(ctx))
+		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), unsubscribe(ctx, s))
 	case st.Phase == PhaseCutover:
-		return s.undoCutover(ctx)
+		return undoCutover(ctx, s)
 	case st.Phase == PhaseCopying:
 		err = s.copy(ctx)
 		if e, ok := errors.AsType[*giveUp](err); ok {

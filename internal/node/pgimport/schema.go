@@ -72,7 +72,7 @@ func (b baseline) missing() (names []string) {
 }
 
 // rightsNotes names the objects whose owner or privileges differ, which no way of printing explains.
-func (b baseline) rightsNotes(ctx context.Context, p pair, publication string) ([]string, error) {
+func rightsNotes(ctx context.Context, b baseline, p pair, publication string) ([]string, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}

@@ -34,7 +34,7 @@ func TestBaselineDoesNotHideRights(t *testing.T) {
 	}
 	source, before := open("source", "CREATE VIEW printed AS SELECT 1 AS n; GRANT SELECT ON granted TO reader; ALTER TABLE owned OWNER TO reader")
 	target, restored := open("target", "CREATE VIEW printed AS SELECT 1 + 0 AS n")
-	notes, err := newBaseline(before, before, restored).rightsNotes(t.Context(), pair{source, target}, "")
+	notes, err := rightsNotes(t.Context(), newBaseline(before, before, restored), pair{source, target}, "")
 	if err != nil || len(notes) != 1 || !strings.HasSuffix(notes[0], ": table public.granted, table public.owned.") {
 		t.Errorf("got %q, %v", notes, err)
 	}

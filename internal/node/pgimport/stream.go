@@ -28,7 +28,7 @@ import (
 
 // awaitCutover keeps the copy current and runs jobs until the phase changes.
 func (s *session) awaitCutover(ctx context.Context) error {
-	if err := s.place(ctx); err != nil {
+	if err := placeDatabase(ctx, s); err != nil {
 		return err
 	}
 	var background sync.WaitGroup
@@ -38,13 +38,13 @@ func (s *session) awaitCutover(ctx context.Context) error {
 	st := s.store.state()
 	var rel *relay.Relay
 	if !st.Offline {
-		l, err := s.listen(ctx)
+		l, err := listen(ctx, s)
 		if err != nil {
 			return fmt.Errorf("listen for the subscription: %w", err)
 		}
-		rel = relay.New(relay.Options{Backoff: backoff, Explain: s.explain, Trusts: s.host.isBackend, Durable: s.store.durableLSN(),
+		rel = relay.New(relay.Options{Backoff: backoff, Explain: func(err error) error { return explainFailure(s, err) }, Trusts: s.host.isBackend, Durable: s.store.durableLSN(),
 			Dial: func(ctx context.Context, encoding string) (*pgconn.PgConn, error) {
-				c, err := s.dialSlot(ctx, encoding)
+				c, err := dialSlot(ctx, s, encoding)
 				if _, lost := errors.AsType[*startOver](err); lost {
 					end(err)
 				}
@@ -52,11 +52,11 @@ func (s *session) awaitCutover(ctx context.Context) error {
 			}})
 		background.Go(func() { rel.Serve(ctx, l) })
 		s.setStep("subscribing")
-		if err := s.subscribe(ctx); err != nil {
+		if err := subscribe(ctx, s); err != nil {
 			return errors.Join(context.Cause(ctx), fmt.Errorf("subscribe: %w", err))
 		}
 	}
-	background.Go(func() { end(s.confirm(ctx, rel)) })
+	background.Go(func() { end(confirm(ctx, s, rel)) })
 	defer s.watchSource(ctx, rel)()
 	s.setStep("")
 	s.recovered()
@@ -74,7 +74,7 @@ func (s *session) awaitCutover(ctx context.Context) error {
 const confirmInterval = 500 * time.Millisecond
 
 // confirm lets the source discard a change only once the standbys have it. rel may be nil.
-func (s *session) confirm(ctx context.Context, rel *relay.Relay) (err error) {
+func confirm(ctx context.Context, s *session, rel *relay.Relay) (err error) {
 	for err == nil && wait.Sleep(ctx, confirmInterval) {
 		if rel == nil {
 			err = s.store.ping(ctx)
@@ -90,7 +90,7 @@ func (s *session) confirm(ctx context.Context, rel *relay.Relay) (err error) {
 // relayPort only names the socket. No server can use it, because it is privileged.
 const relayPort = "1"
 
-func (s *session) listen(ctx context.Context) (*net.UnixListener, error) {
+func listen(ctx context.Context, s *session) (*net.UnixListener, error) {
 	in, err := s.host.programs(ctx)
 	if err != nil {
 		return nil, err
@@ -128,7 +128,7 @@ func (h *Host) isBackend(pid int) bool {
 }
 
 // subscribe points the subscription at this member's relay, and creates it if it is missing.
-func (s *session) subscribe(ctx context.Context) error {
+func subscribe(ctx context.Context, s *session) error {
 	st := s.store.state()
 	c, err := s.host.connect(ctx, st.Database, nil)
 	if sqlState(err) == "3D000" {
@@ -180,12 +180,12 @@ type slot struct {
 }
 
 // dialSlot connects for the subscription, if the slot still has every change that the target lacks.
-func (s *session) dialSlot(ctx context.Context, encoding string) (*pgconn.PgConn, error) {
+func dialSlot(ctx context.Context, s *session, encoding string) (*pgconn.PgConn, error) {
 	c, err := s.source.connectReplication(ctx)
 	if err != nil {
 		return nil, err
 	}
-	err = s.checkSlot(ctx, c)
+	err = checkSlot(ctx, s, c)
 	if err == nil && encoding != "" {
 		err = execAll(ctx, c, "SET client_encoding = "+literal(encoding))
 	}
@@ -196,7 +196,7 @@ func (s *session) dialSlot(ctx context.Context, encoding string) (*pgconn.PgConn
 	return c.PgConn(), nil
 }
 
-func (s *session) checkSlot(ctx context.Context, c *pgx.Conn) error {
+func checkSlot(ctx context.Context, s *session, c *pgx.Conn) error {
 	for {
 		sl, err := record[slot](ctx, c, `SELECT confirmed_flush_lsn AS confirmed, active_pid AS activepid,
 			restart_lsn IS NULL OR to_json(s) ->> 'wal_status' = 'lost' AS lost FROM pg_replication_slots s WHERE slot_name = $1`, s.store.state().name())
@@ -227,8 +227,8 @@ type applyError struct{ text string }
 
 func (e *applyError) Error() string { return e.text }
 
-// explain looks up a worker's error in the server log, the only place where Postgres reports it.
-func (s *session) explain(err error) error {
+// explainFailure looks up a worker's error in the server log, the only place where Postgres reports it.
+func explainFailure(s *session, err error) error {
 	if worker, ok := errors.AsType[*relay.WorkerError](err); ok {
 		text := lastError(readTail(s.host.ServerLog), worker.PID)
 		if text == "" {

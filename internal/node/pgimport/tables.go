@@ -184,11 +184,11 @@ func (t table) preludeSQL() string {
 }
 
 // checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
-func (t table) checksum(ctx context.Context, c *pgx.Conn, columns []string) (string, error) {
-	return t.checksumOf(ctx, c, columns, "ONLY "+t.Name+" "+t.Filter)
+func checksum(ctx context.Context, t table, c *pgx.Conn, columns []string) (string, error) {
+	return checksumOf(ctx, t, c, columns, "ONLY "+t.Name+" "+t.Filter)
 }
 
-func (t table) checksumOf(ctx context.Context, c *pgx.Conn, columns []string, rows string) (string, error) {
+func checksumOf(ctx context.Context, t table, c *pgx.Conn, columns []string, rows string) (string, error) {
 	result, err := c.PgConn().Exec(ctx, t.preludeSQL()+`SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
 		`)::text COLLATE "C", 0)), 0) FROM `+rows).ReadAll()
 	if err != nil {
@@ -197,15 +197,15 @@ func (t table) checksumOf(ctx context.Context, c *pgx.Conn, columns []string, ro
 	return string(result[len(result)-1].Rows[0][0]), nil
 }
 
-// compare reads both sides at the same time.
-func (t table) compare(ctx context.Context, p pair) (sourceSum, targetSum string, err error) {
+// checksums reads both sides at the same time.
+func checksums(ctx context.Context, t table, p pair) (sourceSum, targetSum string, err error) {
 	var both errgroup.Group
 	both.Go(func() (err error) {
-		sourceSum, err = t.checksum(ctx, p.source, t.pauseCronJobs(t.Columns))
+		sourceSum, err = checksum(ctx, t, p.source, t.pauseCronJobs(t.Columns))
 		return err
 	})
 	both.Go(func() (err error) {
-		targetSum, err = t.checksum(ctx, p.target, t.Columns)
+		targetSum, err = checksum(ctx, t, p.target, t.Columns)
 		return err
 	})
 	err = both.Wait()
@@ -214,21 +214,21 @@ func (t table) compare(ctx context.Context, p pair) (sourceSum, targetSum string
 
 var repeatableRead = pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
 
-// sync replaces the target's rows with the source's if they differ, and checks the result.
-func (t table) sync(ctx context.Context, p pair) error {
+// syncTable replaces the target's rows with the source's if they differ, and checks the result.
+func syncTable(ctx context.Context, t table, p pair) error {
 	return pgx.BeginTxFunc(ctx, p.source, repeatableRead, func(pgx.Tx) error {
-		want, got, err := t.compare(ctx, p)
+		want, got, err := checksums(ctx, t, p)
 		if err != nil || want == got {
 			return err
 		}
 		return quietly(ctx, p.target, t.Name, func() error {
-			if err := t.replace(ctx, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", 0); err != nil {
+			if err := replaceRows(ctx, t, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", 0); err != nil {
 				return err
 			}
 			if err := execAll(ctx, p.target, sessionSettings.SQL()); err != nil {
 				return err
 			}
-			if got, err = t.checksum(ctx, p.target, t.Columns); err == nil && got != want {
+			if got, err = checksum(ctx, t, p.target, t.Columns); err == nil && got != want {
 				err = mismatch([]string{t.Name})
 			}
 			return err
@@ -236,17 +236,17 @@ func (t table) sync(ctx context.Context, p pair) error {
 	})
 }
 
-// fill copies a table that was just created. It takes all rows if limit is 0.
-func (t table) fill(ctx context.Context, p pair, limit int) error {
+// fillTable copies a table that was just created. It takes all rows if limit is 0.
+func fillTable(ctx context.Context, t table, p pair, limit int) error {
 	if t.Extension { // its script may have added rows and triggers
-		return quietly(ctx, p.target, t.Name, func() error { return t.replace(ctx, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", limit) })
+		return quietly(ctx, p.target, t.Name, func() error { return replaceRows(ctx, t, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", limit) })
 	}
 	// Frozen rows spare the new database a vacuum that rewrites every page.
-	return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error { return t.replace(ctx, p, "TRUNCATE ONLY "+t.Name, ", FREEZE", limit) })
+	return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error { return replaceRows(ctx, t, p, "TRUNCATE ONLY "+t.Name, ", FREEZE", limit) })
 }
 
 // sampleRows estimates how many rows fit in the given space.
-func (t table) sampleRows(bytes int64) int {
+func sampleRows(t table, bytes int64) int {
 	const pageSize, unknown, most = 8192, 100, 1000
 	if t.Pages <= 0 || t.Rows <= 0 {
 		return unknown
@@ -254,9 +254,9 @@ func (t table) sampleRows(bytes int64) int {
 	return int(min(max(t.Rows*float64(bytes)/float64(t.Pages*pageSize), 1), most))
 }
 
-// replace empties the target's table with a statement, and streams the source's rows into it. The
+// replaceRows empties the target's table with a statement, and streams the source's rows into it. The
 // target must be in a transaction, for the rest of which it has the database's own settings.
-func (t table) replace(ctx context.Context, p pair, empty, moreOptions string, limit int) error {
+func replaceRows(ctx context.Context, t table, p pair, empty, moreOptions string, limit int) error {
 	if err := execAll(ctx, p.target, empty+"; "+ownSettingsSQL); err != nil {
 		return fmt.Errorf("empty table %s: %w", pretty(t.Name), err)
 	}

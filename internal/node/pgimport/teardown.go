@@ -46,7 +46,7 @@ func releaseSource(ctx context.Context, c *pgx.Conn, st state) error {
 	return nil
 }
 
-func (s *session) reopenSource(ctx context.Context) error {
+func reopenSource(ctx context.Context, s *session) error {
 	st := s.store.state()
 	if st.Fence == nil {
 		return nil
@@ -64,8 +64,8 @@ func (s *session) reopenSource(ctx context.Context) error {
 }
 
 // undoCutover follows every cutover that did not open the target.
-func (s *session) undoCutover(ctx context.Context) error {
-	if err := s.reopenSource(ctx); err != nil {
+func undoCutover(ctx context.Context, s *session) error {
+	if err := reopenSource(ctx, s); err != nil {
 		return err
 	}
 	return s.store.update(ctx, func(st *state) { st.Phase, st.Fence = st.waitingPhase(), nil })
@@ -73,7 +73,7 @@ func (s *session) undoCutover(ctx context.Context) error {
 
 // leaveSource removes the import's objects from the source. It returns the statements that it could
 // not run, if it may give up.
-func (s *session) leaveSource(ctx context.Context, reopen bool) (leftovers []string, err error) {
+func leaveSource(ctx context.Context, s *session, reopen bool) (leftovers []string, err error) {
 	st := s.store.state()
 	if reopen && st.Fence != nil {
 		leftovers = st.Fence.reopenStatements(s.source.database())
@@ -85,7 +85,7 @@ func (s *session) leaveSource(ctx context.Context, reopen bool) (leftovers []str
 		return leftovers, nil
 	}
 	if reopen {
-		err = s.reopenSource(ctx)
+		err = reopenSource(ctx, s)
 	}
 	var c *pgx.Conn
 	if err == nil {
@@ -108,15 +108,15 @@ func (s *session) leaveSource(ctx context.Context, reopen bool) (leftovers []str
 }
 
 // cleanUp follows a cutover. The source stays closed.
-func (s *session) cleanUp(ctx context.Context) error {
+func cleanUp(ctx context.Context, s *session) error {
 	s.setStep("dropping the subscription")
-	if err := s.unsubscribe(ctx); err != nil {
+	if err := unsubscribe(ctx, s); err != nil {
 		return err
 	}
-	if err := s.resumeCronJobs(ctx); err != nil {
+	if err := resumeCronJobs(ctx, s); err != nil {
 		return err
 	}
-	leftovers, err := s.leaveSource(ctx, false)
+	leftovers, err := leaveSource(ctx, s, false)
 	if err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func (s *session) cleanUp(ctx context.Context) error {
 	}
 	defer closeConn(admin)
 	replaced := s.store.state().replacedName()
-	old, err := s.host.findOccupant(ctx, admin, replaced)
+	old, err := findOccupant(ctx, &s.host, admin, replaced)
 	if err == nil && old.Empty {
 		err = execAll(ctx, admin, "DROP DATABASE "+ident(replaced)+" WITH (FORCE)")
 	}
@@ -142,17 +142,17 @@ func (s *session) cleanUp(ctx context.Context) error {
 }
 
 // tearDown aborts. It cleans the source before the target, because the source is in use.
-func (s *session) tearDown(ctx context.Context) error {
+func tearDown(ctx context.Context, s *session) error {
 	s.setStep("dropping the subscription")
-	if err := s.unsubscribe(ctx); err != nil {
+	if err := unsubscribe(ctx, s); err != nil {
 		return err
 	}
-	leftovers, err := s.leaveSource(ctx, true)
+	leftovers, err := leaveSource(ctx, s, true)
 	if err != nil {
 		return err
 	}
 	s.setStep("dropping the copy")
-	if err := s.withdraw(ctx); err != nil {
+	if err := dropCopy(ctx, s); err != nil {
 		return err
 	}
 	admin, err := s.host.connect(ctx, "postgres", nil)

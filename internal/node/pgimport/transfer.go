@@ -96,7 +96,7 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 		return o, err
 	}
 	o.baseline = newBaseline(t.before, after, restored)
-	notes, err := o.baseline.rightsNotes(ctx, t.pair, t.publication)
+	notes, err := rightsNotes(ctx, o.baseline, t.pair, t.publication)
 	o.notes = append(o.notes, notes...)
 	return o, err
 }
@@ -230,13 +230,13 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 	}
 	var mu sync.Mutex
 	for wave := range 3 {
-		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return x.wave() != wave })
+		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return copyWave(x) != wave })
 		if err := eachTable(ctx, pairs, some, func(ctx context.Context, p pair, x table) error {
 			limit := 0
 			if t.sample && !x.Extension {
-				limit = x.sampleRows(sampleBytes / int64(len(tables)))
+				limit = sampleRows(x, sampleBytes/int64(len(tables)))
 			}
-			if err := x.fill(ctx, p, limit); x.blamesSample(ctx, p.source, limit, err) {
+			if err := fillTable(ctx, x, p, limit); failedOnlyAsSample(ctx, x, p.source, limit, err) {
 				mu.Lock()
 				defer mu.Unlock()
 				t.untried = append(t.untried, x.Name)
@@ -244,7 +244,7 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 			} else if err != nil {
 				return err
 			}
-			return x.checkGenerated(ctx, p, limit)
+			return checkGenerated(ctx, x, p, limit)
 		}); err != nil {
 			return err
 		}
@@ -317,12 +317,12 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	r.note("These objects do not exist in this cluster's version, so their privileges are left out", lost)
 	r.note("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)
 	r.note("The options of these user mappings are unreadable; set them here after the first copy", unreadable)
-	err = r.describeCopy(ctx, p)
+	err = describeCopy(ctx, &r, p)
 	return r.Notes, err
 }
 
 // describeCopy notes what pg_restore cannot reproduce.
-func (r *Report) describeCopy(ctx context.Context, p pair) error {
+func describeCopy(ctx context.Context, r *Report, p pair) error {
 	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + superuserObjectsSQL
 	const columnsSQL = `SELECT coalesce(json_object_agg(` + relationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
 		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + userRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`

@@ -78,7 +78,7 @@ func readCronJobs(ctx context.Context, source *pgx.Conn) (cronJobs, error) {
 }
 
 // resumeCronJobs points the jobs at the open target.
-func (s *session) resumeCronJobs(ctx context.Context) error {
+func resumeCronJobs(ctx context.Context, s *session) error {
 	st := s.store.state()
 	jobs := slices.Concat(st.CronJobs, st.IdleCronJobs)
 	if len(jobs) == 0 {

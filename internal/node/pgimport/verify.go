@@ -57,10 +57,10 @@ func (s *session) verify(ctx context.Context, q Request, result *Job) error {
 		return err
 	}
 	if rel := s.monitor.relay.Load(); rel != nil { // an offline import compares its tables after writes stop
-		if result.Tables, err = s.verifyStreamed(ctx, pairs, rel); err != nil {
+		if result.Tables, err = verifyStreamed(ctx, s, pairs, rel); err != nil {
 			return err
 		}
-		if _, err := s.syncRest(ctx, pairs, "ahead of the cutover"); err != nil {
+		if _, err := syncRest(ctx, s, pairs, "ahead of the cutover"); err != nil {
 			return err
 		}
 	}
@@ -106,7 +106,7 @@ var errTimeLimit = errors.New("the time limit has passed")
 // that the work was using, which can end the whole session a moment later.
 func timedOut(limited context.Context) bool { return errors.Is(context.Cause(limited), errTimeLimit) }
 
-func (s *session) verifyStreamed(ctx context.Context, pairs []pair, rel *relay.Relay) (int, error) {
+func verifyStreamed(ctx context.Context, s *session, pairs []pair, rel *relay.Relay) (int, error) {
 	s.setStep("waiting for replication")
 	if e, ok := errors.AsType[*applyError](rel.Status().Failure); ok {
 		return 0, refuse("replication has stopped: %s", e.text)
@@ -121,7 +121,7 @@ func (s *session) verifyStreamed(ctx context.Context, pairs []pair, rel *relay.R
 	suspects := tables
 	for round := 0; round < compareRounds && len(suspects) > 0; round++ {
 		s.setStep(fmt.Sprintf("comparing %d tables", len(suspects)))
-		if suspects, err = s.compareAtOneLSN(ctx, pairs, rel, suspects); err != nil {
+		if suspects, err = compareAtOneLSN(ctx, s, pairs, rel, suspects); err != nil {
 			return 0, err
 		}
 	}
@@ -137,7 +137,7 @@ func (s *session) verifyStreamed(ctx context.Context, pairs []pair, rel *relay.R
 }
 
 // compareAtOneLSN returns the tables that differ between two snapshots of the same transactions.
-func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.Relay, tables []table) (differing []table, err error) {
+func compareAtOneLSN(ctx context.Context, s *session, pairs []pair, rel *relay.Relay, tables []table) (differing []table, err error) {
 	var holder pair // keeps the snapshots alive
 	defer func() { holder.close() }()
 	if holder.source, err = s.source.connect(ctx); err != nil {
@@ -148,7 +148,7 @@ func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.
 	}
 	var sourceSnapshot, targetSnapshot string
 	if err := within(ctx, snapshotTimeout, "waiting for the source's open transactions", func(ctx context.Context) (err error) {
-		sourceSnapshot, targetSnapshot, err = s.alignSnapshots(ctx, holder, rel)
+		sourceSnapshot, targetSnapshot, err = alignSnapshots(ctx, s, holder, rel)
 		return err
 	}); err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func (s *session) compareAtOneLSN(ctx context.Context, pairs []pair, rel *relay.
 		if err := useSnapshot(ctx, p.target, targetSnapshot); err != nil {
 			return err
 		}
-		want, got, err := t.compare(ctx, p)
+		want, got, err := checksums(ctx, t, p)
 		if want != got {
 			mu.Lock()
 			differing = append(differing, t)
@@ -184,7 +184,7 @@ func useSnapshot(ctx context.Context, c *pgx.Conn, name string) error {
 
 // alignSnapshots pauses replication at the LSN of a new slot's snapshot, and takes the target's
 // snapshot there. The source's writers notice nothing.
-func (s *session) alignSnapshots(ctx context.Context, holder pair, rel *relay.Relay) (source, target string, err error) {
+func alignSnapshots(ctx context.Context, s *session, holder pair, rel *relay.Relay) (source, target string, err error) {
 	rel.Limit(0)
 	defer rel.Release()
 	snap, err := s.source.createSlot(ctx, ident(s.store.state().name()+"_"+newID())+" TEMPORARY")
@@ -211,13 +211,13 @@ func (s *session) alignSnapshots(ctx context.Context, holder pair, rel *relay.Re
 
 // syncRest copies the tables, large objects and sequences that replication leaves out. It returns
 // the number of those tables.
-func (s *session) syncRest(ctx context.Context, pairs []pair, when string) (int, error) {
+func syncRest(ctx context.Context, s *session, pairs []pair, when string) (int, error) {
 	_, tables, err := splitTables(ctx, pairs[0], s.store.state().name())
 	if err != nil {
 		return 0, err
 	}
 	s.setStep("copying other tables, large objects and sequences " + when)
-	if err := eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error { return t.sync(ctx, p) }); err != nil {
+	if err := eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error { return syncTable(ctx, t, p) }); err != nil {
 		return 0, err
 	}
 	if err := syncLargeObjects(ctx, pairs[0]); err != nil {
