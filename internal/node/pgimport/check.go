@@ -9,17 +9,16 @@ import (
 	"time"
 )
 
-// check is an examination that runs in the background, because its rehearsal can outlast a request.
+// checkJob is an examination that runs in the background, because its rehearsal can outlast a request.
 // The client repeats its request until there is a report.
-type check struct {
+type checkJob struct {
 	token  string
 	cancel context.CancelFunc
 	asked  atomic.Int64 // when, in Unix nanoseconds
 	step   atomic.Pointer[string]
 
 	done   chan struct{} // closed once the fields below are set
-	facts  facts
-	report Report
+	result checkResult
 	err    error
 }
 
@@ -29,7 +28,7 @@ const (
 	checkPatience = 15 * time.Second
 )
 
-func (c *check) abandoned() bool { return time.Since(time.Unix(0, c.asked.Load())) > checkPatience }
+func (c *checkJob) abandoned() bool { return time.Since(time.Unix(0, c.asked.Load())) > checkPatience }
 
 // checkPending means that the client should ask again.
 type checkPending struct{ step string }
@@ -38,11 +37,11 @@ func (e *checkPending) Error() string { return e.step }
 
 // awaitCheck returns the result of the check with this token, and begins it if no other runs.
 // Older clients send no token, and wait in a single request.
-func (r *Runner) awaitCheck(ctx context.Context, token string, spec Spec) (facts, Report, error) {
+func (r *Runner) awaitCheck(ctx context.Context, token string, spec Spec) (checkResult, error) {
 	patient := token == ""
 	if patient {
 		token = newID()
-		defer r.dropCheck(func(c *check) bool { return c.token == token })
+		defer r.dropCheck(func(c *checkJob) bool { return c.token == token })
 	}
 	for {
 		c := r.joinCheck(ctx, token, spec)
@@ -53,38 +52,38 @@ func (r *Runner) awaitCheck(ctx context.Context, token string, spec Spec) (facts
 		}
 		select {
 		case <-done:
-			r.dropCheck(func(now *check) bool { return now == c })
-			return c.facts, c.report, c.err
+			r.dropCheck(func(now *checkJob) bool { return now == c })
+			return c.result, c.err
 		case <-ctx.Done():
-			return facts{}, Report{}, errors.New("the check takes longer than this version of the command can wait: upgrade holdfast on this host")
+			return checkResult{}, errors.New("the check takes longer than this version of the command can wait: upgrade holdfast on this host")
 		case <-time.After(checkPoll):
 		}
 		if !patient {
-			return facts{}, Report{}, &checkPending{step}
+			return checkResult{}, &checkPending{step}
 		}
 	}
 }
 
-func (r *Runner) joinCheck(ctx context.Context, token string, spec Spec) *check {
+func (r *Runner) joinCheck(ctx context.Context, token string, spec Spec) *checkJob {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.check != nil {
 		return r.check
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	c := &check{token: token, cancel: cancel, done: make(chan struct{})}
+	c := &checkJob{token: token, cancel: cancel, done: make(chan struct{})}
 	c.asked.Store(time.Now().UnixNano())
 	c.step.Store(new("examining the source and the members"))
 	r.check = c
 	go func() {
 		defer close(c.done)
-		c.facts, c.report, c.err = r.examine(ctx, spec, func(step string) { c.step.Store(new("rehearsal: " + step)) })
+		c.result, c.err = examine(ctx, r.local, spec, r.probeMembers, func(step string) { c.step.Store(new("rehearsal: " + step)) })
 	}()
 	return c
 }
 
 // dropCheck ends the check if it matches, and waits until its scratch server is gone.
-func (r *Runner) dropCheck(matches func(*check) bool) {
+func (r *Runner) dropCheck(matches func(*checkJob) bool) {
 	r.mu.Lock()
 	c := r.check
 	r.mu.Unlock()
@@ -100,26 +99,41 @@ func (r *Runner) dropCheck(matches func(*check) bool) {
 	}
 }
 
-// examine changes neither the source nor the cluster.
-func (r *Runner) examine(ctx context.Context, spec Spec, setStep func(string)) (f facts, report Report, err error) {
-	src, err := r.host.openSource(ctx, spec.Source, "holdfast_import_check")
+// checkResult is the report, and what an import that starts from it must store.
+type checkResult struct {
+	report Report
+
+	identity    string
+	closedLimit int
+	keptSalts   map[string]string
+}
+
+// prober asks every data member whether it meets the needs, and returns the answers by name.
+type prober func(context.Context, Needs) map[string]MemberFacts
+
+// examine changes neither the source nor the cluster. An error means that the answer is unknown.
+func examine(ctx context.Context, h *member, spec Spec, probe prober, setStep func(string)) (checkResult, error) {
+	src, err := h.openSource(ctx, spec.Source, "holdfast_import_check")
 	if err != nil {
-		return f, report, err
+		return checkResult{}, err
 	}
 	defer src.close()
 	src.excluded = spec.ExcludeSchemas
-	f, err = r.gather(ctx, src, spec)
+	f, err := gather(ctx, h, src, spec, probe)
 	if e, ok := errors.AsType[*obstacleError](err); ok {
-		return f, Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []Obstacle{e.Obstacle}, Notes: []string{}}, nil
+		r := Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []Obstacle{e.Obstacle}, Notes: []string{}}
+		return checkResult{report: r}, nil
 	} else if err != nil {
-		return f, report, err
+		return checkResult{}, err
 	}
-	if report = judge(spec, f); len(report.Obstacles) > 0 {
+	r := judge(spec, f)
+	if len(r.Obstacles) > 0 {
 		if f.connectErr == nil {
-			report.Notes = append(report.Notes, "The copy is rehearsed once these obstacles are gone, which may show more.")
+			r.Notes = append(r.Notes, "The copy is rehearsed once these obstacles are gone, which may show more.")
 		}
-		return f, report, nil
+		return checkResult{report: r}, nil
 	}
-	err = rehearseOnScratch(ctx, &r.host, &transfer{Spec: spec, source: src, dir: r.host.rehearsalDir(), sample: f.source.Bytes > wholeBytes, setStep: setStep}, &report)
-	return f, report, err
+	t := &transfer{Spec: spec, source: src, dir: h.rehearsalDir(), sample: f.source.Bytes > wholeBytes, setStep: setStep}
+	err = rehearseOnScratch(ctx, h, t, &r)
+	return checkResult{report: r, identity: f.identity, closedLimit: closedLimit(spec, f), keptSalts: f.roleSets.keptSalts()}, err
 }

@@ -40,19 +40,34 @@ const (
 	superuser         = "holdfast"
 )
 
+// member is the cluster member on which this agent runs.
+type member struct {
+	Cluster, Self   string
+	BinDir, OSUser  string
+	DataDir, RunDir string
+	ServerLog       string // the path of Postgres's log
+	Port            int
+}
+
+// scratchDir holds the dump of the schema. It is on the data directory's disk.
+func (h *member) scratchDir() string { return filepath.Clean(h.DataDir) + ".import" }
+
+// rehearsalDir holds the scratch server of a check.
+func (h *member) rehearsalDir() string { return h.scratchDir() + "-check" }
+
 // server is where a copy goes: this member, or the scratch server of a rehearsal.
 type server struct {
 	socketDir   string
 	port, major int
 }
 
-func (h *Host) local() server {
+func (h *member) local() server {
 	text, _ := os.ReadFile(filepath.Join(h.DataDir, "PG_VERSION")) // without it, no connection succeeds either
 	major, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 	return server{h.RunDir, h.Port, major}
 }
 
-func (h *Host) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
+func (h *member) connect(ctx context.Context, database string, onNotice pgconn.NoticeHandler) (*pgx.Conn, error) {
 	return h.local().connect(ctx, database, onNotice)
 }
 
@@ -106,7 +121,7 @@ func open(ctx context.Context, config *pgx.ConnConfig, setup string) (*pgx.Conn,
 	return c, nil
 }
 
-func (h *Host) programs(ctx context.Context) (localpg.Install, error) {
+func (h *member) programs(ctx context.Context) (localpg.Install, error) {
 	return localpg.Find(ctx, h.BinDir, 0, h.OSUser)
 }
 
@@ -120,7 +135,7 @@ type source struct {
 }
 
 // openSource writes the TLS files to tmpfs. The caller must call close.
-func (h *Host) openSource(ctx context.Context, info conninfo.Info, name string) (*source, error) {
+func (h *member) openSource(ctx context.Context, info conninfo.Info, name string) (*source, error) {
 	s := &source{params: maps.Clone(info.Params), password: info.Password}
 	s.params["application_name"] = name
 	if strings.Contains(s.params["host"], ",") {
@@ -301,8 +316,8 @@ func (p pair) close() {
 }
 
 // openPairs opens one pair for each job.
-func openPairs(ctx context.Context, src *source, target server, spec Spec) (pairs []pair, closeAll func(), err error) {
-	pairs = make([]pair, spec.Jobs)
+func openPairs(ctx context.Context, src *source, target server, database string, jobs int) (pairs []pair, closeAll func(), err error) {
+	pairs = make([]pair, jobs)
 	closeAll = func() {
 		for _, p := range pairs {
 			p.close()
@@ -310,7 +325,7 @@ func openPairs(ctx context.Context, src *source, target server, spec Spec) (pair
 	}
 	for i := 0; i < len(pairs) && err == nil; i++ {
 		if pairs[i].source, err = src.connect(ctx); err == nil {
-			pairs[i].target, err = target.connect(ctx, spec.Database, nil)
+			pairs[i].target, err = target.connect(ctx, database, nil)
 		}
 	}
 	if err != nil {

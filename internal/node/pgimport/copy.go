@@ -18,7 +18,8 @@ import (
 
 // copy makes the first copy from nothing. A snapshot cannot be resumed, so it removes what an
 // earlier attempt left.
-func (s *session) copy(ctx context.Context) error {
+func (a *attempt) copy(ctx context.Context) error {
+	s := a.session
 	st := s.store.state()
 	s.setStep("removing an earlier copy")
 	if err := dropCopy(ctx, s); err != nil {
@@ -47,9 +48,9 @@ func (s *session) copy(ctx context.Context) error {
 		return err
 	}
 	t := &transfer{Spec: st.Spec, pair: p, source: s.source, target: s.host.local(), dir: s.host.scratchDir(), publication: st.name(), setStep: s.setStep,
-		prepare: func(ctx context.Context) error { return s.prepareTarget(ctx, p) }}
-	if err := s.fill(ctx, t); err != nil {
-		return s.afterFailedCopy(ctx, t, err)
+		prepare: func(ctx context.Context) error { return a.preparer.prepare(ctx, p) }}
+	if err := a.fill(ctx, t); err != nil {
+		return t.afterFailure(ctx, err)
 	}
 	return nil
 }
@@ -113,7 +114,8 @@ func (s *source) createSlot(ctx context.Context, nameAndOptions string) (snap sn
 }
 
 // fill runs the transfer, and ends the phase.
-func (s *session) fill(ctx context.Context, t *transfer) (err error) {
+func (a *attempt) fill(ctx context.Context, t *transfer) (err error) {
+	s := a.session
 	st := s.store.state()
 	if t.in, err = s.host.programs(ctx); err != nil {
 		return err
@@ -122,7 +124,7 @@ func (s *session) fill(ctx context.Context, t *transfer) (err error) {
 	if err := makeScratchDir(t.in, t.dir); err != nil {
 		return fmt.Errorf("create a directory for the dump: %w", err)
 	}
-	if t.before, err = readSchema(ctx, t.pair.source, st.name()); err != nil {
+	if err := t.readSourceSchema(ctx); err != nil {
 		return err
 	}
 	var snap snapshot
@@ -137,13 +139,13 @@ func (s *session) fill(ctx context.Context, t *transfer) (err error) {
 		}
 	}
 	s.recovered()
-	defer s.watchSource(ctx, nil)()
+	defer a.monitor.watch(ctx, nil)()
 	o, err := t.run(ctx, snap)
 	if err != nil {
 		return err
 	}
 	s.setStep("gathering statistics")
-	failed, err := t.analyze(ctx)
+	failed, err := analyze(ctx, t.pair.target, t.target, t.Spec)
 	if err != nil {
 		return err
 	}
@@ -157,8 +159,8 @@ func (s *session) fill(ctx context.Context, t *transfer) (err error) {
 	})
 }
 
-// afterFailedCopy decides whether another attempt could succeed.
-func (s *session) afterFailedCopy(ctx context.Context, t *transfer, err error) error {
+// afterFailure decides whether another attempt could succeed.
+func (t *transfer) afterFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil || errors.Is(err, errStore) || execAll(ctx, t.pair.source, "SELECT") != nil || execAll(ctx, t.pair.target, "SELECT") != nil {
 		return err // a server went away, which does not count as a failure
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
 )
 
 // Default limits for the time without writes.
@@ -22,67 +24,77 @@ const (
 // commitTimeout bounds the wait for the standbys when the target opens.
 const commitTimeout = 30 * time.Second
 
-// switchOver closes the source and opens the target. After an error the source is open, or the
+// switcher carries out the cutovers of one session.
+type switcher struct {
+	*session
+	preparer *preparer
+}
+
+// newSwitcher needs the session's preparer, which must not run while the target opens.
+func newSwitcher(s *session, pr *preparer) *switcher { return &switcher{session: s, preparer: pr} }
+
+// switchResult is the outcome of a switch. Only reopened is set after an error.
+type switchResult struct {
+	reopened bool    // the switch failed, and has reopened the source
+	tables   int     // compared while writes were stopped
+	gapMS    float64 // from closing the source to opening the target
+}
+
+// run closes the source and opens the target. After an error the source is open, or the
 // phase is still cutover, so that the next session decides from the stored state.
-func (s *session) switchOver(ctx context.Context, q Request, result *Job) error {
-	verified := s.verified
-	if s.verified = (verification{}); verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
-		return refuse("the comparison is out of date: run `holdfast import cutover` again")
-	}
-	timeout := cmp.Or(q.Timeout, DefaultTimeout)
-	if s.store.state().Offline {
-		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
-	}
-	pairs, closeAll, err := s.openPairs(ctx, q)
+// rel is nil for an offline import. timeout limits the time without writes.
+func (sw *switcher) run(ctx context.Context, rel *relay.Relay, timeout time.Duration, allowSuperusers []string) (result switchResult, _ error) {
+	pairs, closeAll, err := sw.openPairs(ctx, allowSuperusers)
 	if err != nil {
-		return err
+		return result, err
 	}
 	defer closeAll()
-	control, err := s.source.connect(ctx) // reserved for closing and reopening
+	control, err := sw.source.connect(ctx) // reserved for closing and reopening
 	if err != nil {
-		return err
+		return result, err
 	}
 	defer closeConn(control)
-	f, err := s.rehearse(ctx, pairs, timeout)
+	f, err := sw.rehearse(ctx, rel, pairs, timeout)
 	if err != nil {
-		return err
+		return result, err
 	}
-	s.setStep("recording the cutover")
+	sw.setStep("recording the cutover")
 	if err := within(ctx, timeout, "a commit in this cluster", func(ctx context.Context) error {
-		return s.store.update(ctx, func(st *state) { st.Phase, st.Fence = PhaseCutover, &f })
+		return sw.store.update(ctx, func(st *state) { st.Phase, st.Fence = PhaseCutover, &f })
 	}); err != nil {
-		return err
+		return result, err
 	}
 
 	began := time.Now()
-	final, err := s.stopWrites(ctx, control, pairs, f, timeout)
+	final, err := sw.stopWrites(ctx, rel, control, pairs, f, timeout)
 	if err != nil {
-		s.setStep("reopening the source")
-		reopenErr := alterSource(ctx, control, f.reopenStatements(s.source.database()))
-		result.Reopened = reopenErr == nil
-		return err
+		sw.setStep("reopening the source")
+		reopenErr := alterSource(ctx, control, f.reopenStatements(sw.source.database()))
+		result.reopened = reopenErr == nil
+		return result, err
 	}
 	// From here on the target may be open, so only a later session may reopen the source.
-	s.setStep("opening the target")
+	sw.setStep("opening the target")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
-	s.preparing.Lock()
-	err = s.store.update(ctx, func(st *state) { st.open(final.cronJobs) }, final.statements...)
-	s.preparing.Unlock()
+	err = sw.preparer.exclude(func() error {
+		return sw.store.update(ctx, func(st *state) { st.open(final.cronJobs.Active, final.cronJobs.Idle) }, final.statements...)
+	})
 	if err != nil {
-		return err
+		return result, err
 	}
-	result.Tables, result.GapMS = verified.tables+final.tables, float64(time.Since(began).Microseconds())/1000
-	s.host.Log.Info("import cutover done", "database", s.store.state().Database, "gap_ms", result.GapMS)
+	result.tables, result.gapMS = final.tables, float64(time.Since(began).Microseconds())/1000
+	sw.log.Info("import cutover done", "database", sw.store.state().Database, "gap_ms", result.gapMS)
 	// Old minor versions admit no new session to the closed database. The cleanup repeats or reports a failure.
-	if st := s.store.state(); !st.Offline && alterSource(ctx, control, []string{dropPublicationSQL(st.name())}) == nil {
-		_ = s.store.update(ctx, func(st *state) { st.Unpublished = true })
+	if st := sw.store.state(); !st.Offline && alterSource(ctx, control, []string{dropPublicationSQL(st.name())}) == nil {
+		_ = sw.store.update(ctx, func(st *state) { st.Unpublished = true })
 	}
-	return nil
+	return result, nil
 }
 
-func (s *state) open(jobs cronJobs) {
-	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, jobs.Active, jobs.Idle, time.Now().UTC().Truncate(time.Second)
+// open enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
+func (s *state) open(activeJobs, idleJobs []int64) {
+	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, activeJobs, idleJobs, time.Now().UTC().Truncate(time.Second)
 	if missing := s.Baseline.missing(); len(missing) > 0 {
 		s.Notes = union(s.Notes, []string{missingNote(missing)})
 	}
@@ -91,13 +103,13 @@ func (s *state) open(jobs cronJobs) {
 
 // rehearse runs the steps that will follow the last write. That finds their errors in time, warms
 // the sessions' caches and leaves little to copy.
-func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Duration) (f fence, err error) {
-	p, st, rel := pairs[0], s.store.state(), s.monitor.relay.Load()
-	s.setStep("rehearsing the cutover")
+func (sw *switcher) rehearse(ctx context.Context, rel *relay.Relay, pairs []pair, timeout time.Duration) (f fence, err error) {
+	p, st := pairs[0], sw.store.state()
+	sw.setStep("rehearsing the cutover")
 	if f, err = readFence(ctx, p.source); err != nil {
 		return f, err
 	}
-	if err := s.checkBlockers(ctx, p); err != nil {
+	if err := sw.checkBlockers(ctx, p); err != nil {
 		return f, err
 	}
 	statements, err := openStatements(ctx, p, st.Database, f)
@@ -123,12 +135,12 @@ func (s *session) rehearse(ctx context.Context, pairs []pair, timeout time.Durat
 	if err := within(ctx, catchUpTimeout, "catching up", catchUp); err != nil {
 		return f, err
 	}
-	s.setStep("refreshing materialized views")
+	sw.setStep("refreshing materialized views")
 	if _, err := refreshMatviews(ctx, p, true); err != nil {
 		return f, err
 	}
 	began := time.Now()
-	if _, err := syncRest(ctx, s, pairs, "as a rehearsal"); err != nil {
+	if _, err := syncRest(ctx, sw.session, pairs, "as a rehearsal"); err != nil {
 		return f, err
 	}
 	if took := time.Since(began); took > timeout {
@@ -145,10 +157,10 @@ type finalState struct {
 }
 
 // stopWrites brings the target to the source's final state.
-func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pair, f fence, timeout time.Duration) (final finalState, err error) {
+func (sw *switcher) stopWrites(ctx context.Context, rel *relay.Relay, control *pgx.Conn, pairs []pair, f fence, timeout time.Duration) (final finalState, err error) {
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, errTimeLimit)
 	defer cancel()
-	p, st, rel := pairs[0], s.store.state(), s.monitor.relay.Load()
+	p, st := pairs[0], sw.store.state()
 	noWriters := func(ctx context.Context) error {
 		if err := drain(ctx, p.source); err != nil {
 			return err
@@ -165,7 +177,7 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 		run  func(context.Context) error
 	}{
 		{"closing the source", false, func(ctx context.Context) error {
-			return alterSource(ctx, control, closeStatements(s.source.database(), st.ClosedLimit))
+			return alterSource(ctx, control, closeStatements(sw.source.database(), st.ClosedLimit))
 		}},
 		{"ending the source's sessions", false, noWriters},
 		{"waiting for the last write", rel == nil, func(ctx context.Context) error { return catchUp(ctx, p.source, rel) }},
@@ -176,12 +188,12 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			}
 			return err
 		}},
-		{"copying the roles and trying their logins", false, func(ctx context.Context) error { return s.proveLogins(ctx, p) }},
+		{"copying the roles and trying their logins", false, func(ctx context.Context) error { return sw.proveLogins(ctx, p) }},
 		{"copying what is not replicated", false, func(ctx context.Context) (err error) {
 			if _, err := syncPrivileges(ctx, p); err != nil { // the comparison of the schemas leaves these out
 				return err
 			}
-			final.tables, err = syncRest(ctx, s, pairs, "for the last time")
+			final.tables, err = syncRest(ctx, sw.session, pairs, "for the last time")
 			return err
 		}},
 		{"refreshing materialized views", rel != nil, func(ctx context.Context) error {
@@ -198,14 +210,14 @@ func (s *session) stopWrites(ctx context.Context, control *pgx.Conn, pairs []pai
 			if err := confirmClosed(ctx, p.source, st.ClosedLimit); err != nil {
 				return err
 			}
-			return s.store.claim(ctx)
+			return sw.store.claim(ctx)
 		}},
 	}
 	for _, step := range steps {
 		if step.skip {
 			continue
 		}
-		s.setStep(step.name)
+		sw.setStep(step.name)
 		if err = cmp.Or(step.run(limited), limited.Err()); err != nil && timedOut(limited) {
 			return final, refuse("the cutover did not finish within %s, while %s", timeout, step.name)
 		} else if err != nil {
@@ -229,4 +241,23 @@ func confirmClosed(ctx context.Context, source *pgx.Conn, limit int) error {
 		return refuse("%s", strings.Join(writers, "; "))
 	}
 	return err
+}
+
+// switchOver needs a recent comparison with the same token, and uses it up.
+func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error {
+	verified := a.verified
+	if a.verified = (verification{}); verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
+		return refuse("the comparison is out of date: run `holdfast import cutover` again")
+	}
+	timeout := cmp.Or(q.Timeout, DefaultTimeout)
+	if a.session.store.state().Offline {
+		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
+	}
+	outcome, err := a.cutover.run(ctx, a.monitor.currentRelay(), timeout, q.AllowSuperusers)
+	result.Reopened = outcome.reopened
+	if err != nil {
+		return err
+	}
+	result.Tables, result.GapMS = verified.tables+outcome.tables, outcome.gapMS
+	return nil
 }

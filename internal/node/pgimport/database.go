@@ -90,7 +90,7 @@ type occupant struct {
 }
 
 // findOccupant returns a zero OID if the name is free.
-func findOccupant(ctx context.Context, h *Host, admin *pgx.Conn, name string) (o occupant, err error) {
+func findOccupant(ctx context.Context, h *member, admin *pgx.Conn, name string) (o occupant, err error) {
 	oids, err := column[uint32](ctx, admin, "SELECT oid FROM pg_database WHERE datname = $1", name)
 	if err != nil || len(oids) == 0 {
 		return o, err
@@ -144,7 +144,7 @@ func placeDatabase(ctx context.Context, s *session) error {
 		return err
 	}
 	defer closeConn(admin)
-	old, err := findOccupant(ctx, &s.host, admin, st.Database)
+	old, err := findOccupant(ctx, s.host, admin, st.Database)
 	if err != nil {
 		return err
 	}

@@ -137,8 +137,7 @@ const (
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
 )
 
-func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, err error) {
-	h := &r.host
+func gather(ctx context.Context, h *member, src *source, spec Spec, probe prober) (f facts, err error) {
 	f.self = h.Self
 	admin, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
@@ -166,7 +165,7 @@ func (r *Runner) gather(ctx context.Context, src *source, spec Spec) (f facts, e
 		return f, err
 	}
 	if f.connectErr == nil {
-		f.members = r.probeMembers(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),
+		f.members = probe(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),
 			Locales: slices.Compact([]string{f.database.Collate, f.database.CType}), Collations: f.source.Collations, ICU: f.database.Provider == "i", Libraries: f.libraries})
 	}
 	return f, nil
@@ -258,7 +257,7 @@ func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]Membe
 		all.Go(func() {
 			var m MemberFacts
 			if name == r.host.Self {
-				m = probeMember(ctx, &r.host, needs)
+				m = probeMember(ctx, r.local, needs)
 			} else if reply, err := r.host.Ask(ctx, name, Request{Version: formatVersion, Op: OpProbe, Needs: &needs}); err != nil {
 				m.Error = err.Error()
 			} else if m = reply.Member; reply.Failure != nil {
@@ -273,7 +272,7 @@ func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]Membe
 	return members
 }
 
-func probeMember(ctx context.Context, h *Host, needs Needs) (m MemberFacts) {
+func probeMember(ctx context.Context, h *member, needs Needs) (m MemberFacts) {
 	var err error
 	if m.Missing, err = findMissing(ctx, h, needs); err != nil {
 		return MemberFacts{Error: err.Error()}
@@ -319,7 +318,7 @@ func readLibraries(ctx context.Context, source *pgx.Conn, roles []role) ([]strin
 	return slices.DeleteFunc(slices.Compact(libraries), func(name string) bool { return name == "" }), err
 }
 
-func findMissing(ctx context.Context, h *Host, needs Needs) ([]string, error) {
+func findMissing(ctx context.Context, h *member, needs Needs) ([]string, error) {
 	c, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return nil, err

@@ -38,6 +38,9 @@ type observation struct {
 
 // monitor observes the source on a schedule and for status requests, with one connection.
 type monitor struct {
+	session      *session
+	findBlockers func(context.Context, pair) ([]string, error)
+
 	relay  atomic.Pointer[relay.Relay]
 	latest atomic.Pointer[observation]
 
@@ -54,9 +57,19 @@ type sample struct {
 	lsn wal.LSN
 }
 
-// watchSource runs the monitor until the result is called. rel may be nil.
-func (s *session) watchSource(ctx context.Context, rel *relay.Relay) (stop func()) {
-	m := &s.monitor
+// newMonitor returns a monitor that observes nothing until watch. findBlockers says why a cutover would be refused.
+func newMonitor(s *session, findBlockers func(context.Context, pair) ([]string, error)) *monitor {
+	return &monitor{session: s, findBlockers: findBlockers}
+}
+
+// currentRelay returns the relay that is being watched, or nil.
+func (m *monitor) currentRelay() *relay.Relay { return m.relay.Load() }
+
+// lastObservation returns nil if there is none. It contacts no server.
+func (m *monitor) lastObservation() *observation { return m.latest.Load() }
+
+// watch runs the monitor until the result is called. rel may be nil.
+func (m *monitor) watch(ctx context.Context, rel *relay.Relay) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	m.mu.Lock()
 	m.ctx = ctx
@@ -65,7 +78,7 @@ func (s *session) watchSource(ctx context.Context, rel *relay.Relay) (stop func(
 	var loop sync.WaitGroup
 	loop.Go(func() {
 		for wait.Sleep(ctx, monitorInterval) {
-			s.observe(false)
+			m.observe(false)
 		}
 	})
 	return func() {
@@ -81,11 +94,10 @@ func (s *session) watchSource(ctx context.Context, rel *relay.Relay) (stop func(
 
 // observe refreshes the observation unless that would burden the source. Only a status request
 // needs the blockers, which take the most work.
-func (s *session) observe(withBlockers bool) *observation {
-	m := &s.monitor
+func (m *monitor) observe(withBlockers bool) *observation {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	st := s.store.state()
+	st := m.session.store.state()
 	if m.ctx == nil || m.ctx.Err() != nil || st.Phase == PhaseCutover || st.Phase.Opened() {
 		return nil
 	}
@@ -99,9 +111,9 @@ func (s *session) observe(withBlockers bool) *observation {
 	defer cancel()
 	o := &observation{}
 	began := time.Now()
-	if o.err = s.observeSlot(ctx, o); o.err == nil && withBlockers && st.Phase == st.waitingPhase() {
+	if o.err = m.observeSlot(ctx, o); o.err == nil && withBlockers && st.Phase == st.waitingPhase() {
 		began = time.Now()
-		o.blockers, o.err = s.observeBlockers(ctx)
+		o.blockers, o.err = m.observeBlockers(ctx)
 	}
 	if m.failures++; o.err == nil {
 		if m.failures = 0; withBlockers {
@@ -115,8 +127,8 @@ func (s *session) observe(withBlockers bool) *observation {
 	return o
 }
 
-func (s *session) observeSlot(ctx context.Context, o *observation) (err error) {
-	m := &s.monitor
+func (m *monitor) observeSlot(ctx context.Context, o *observation) (err error) {
+	s := m.session
 	if m.source == nil || execAll(ctx, m.source, "SELECT") != nil {
 		closeConn(m.source)
 		if m.source, err = s.source.connect(ctx); err != nil {
@@ -156,14 +168,14 @@ func (s *session) observeSlot(ctx context.Context, o *observation) (err error) {
 	return nil
 }
 
-func (s *session) observeBlockers(ctx context.Context) ([]string, error) {
-	st := s.store.state()
-	target, err := s.host.connect(ctx, st.Database, nil)
+func (m *monitor) observeBlockers(ctx context.Context) ([]string, error) {
+	s := m.session
+	target, err := s.host.connect(ctx, s.store.state().Database, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer closeConn(target)
-	return s.findBlockers(ctx, pair{s.monitor.source, target})
+	return m.findBlockers(ctx, pair{m.source, target})
 }
 
 // writers are what can change the source although it is closed to clients.
@@ -187,17 +199,17 @@ func findWriters(ctx context.Context, source *pgx.Conn) ([]string, error) {
 }
 
 // findBlockers returns the reasons for which a cutover would be refused now.
-func (s *session) findBlockers(ctx context.Context, p pair) ([]string, error) {
+func (sw *switcher) findBlockers(ctx context.Context, p pair) ([]string, error) {
 	blockers, err := findWriters(ctx, p.source)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.proveLogins(ctx, p); isRefusal(err) {
+	if err := sw.proveLogins(ctx, p); isRefusal(err) {
 		blockers = append(blockers, err.Error())
 	} else if err != nil {
 		return nil, err
 	}
-	differences, err := compareSchemas(ctx, p, s.store.state())
+	differences, err := compareSchemas(ctx, p, sw.store.state())
 	if len(differences) > 0 {
 		blockers = append(blockers, schemaBlocker(differences))
 	}

@@ -31,7 +31,7 @@ const (
 
 // rehearseOnScratch runs the first copy into a scratch server that has this member's programs, settings and
 // roles. It adds what it finds to the report. An error means that the answer is unknown.
-func rehearseOnScratch(ctx context.Context, h *Host, t *transfer, r *Report) (err error) {
+func rehearseOnScratch(ctx context.Context, h *member, t *transfer, r *Report) (err error) {
 	t.setStep("starting a scratch server")
 	if t.in, err = h.programs(ctx); err != nil {
 		return err
@@ -84,7 +84,7 @@ func rehearseCopy(ctx context.Context, t *transfer, r *Report) (err error) {
 		r.note("These settings of this cluster's roles are not set on the source, and apply in the imported database too", plan.inherited)
 		return plan.apply(ctx, t.pair.target)
 	}
-	if t.before, err = readSchema(ctx, t.pair.source, ""); err != nil {
+	if err := t.readSourceSchema(ctx); err != nil {
 		return err
 	}
 	o, err := t.run(ctx, snapshot{})
@@ -181,7 +181,7 @@ const clusterSettingsSQL = `SELECT DISTINCT ON (lower(f.name)) f.name || ' = '''
 	ORDER BY lower(f.name), seqno DESC`
 
 // startScratch sets t.target.
-func startScratch(ctx context.Context, h *Host, t *transfer) (_ *localpg.Server, err error) {
+func startScratch(ctx context.Context, h *member, t *transfer) (_ *localpg.Server, err error) {
 	admin, err := h.connect(ctx, "postgres", nil)
 	if err != nil {
 		return nil, err

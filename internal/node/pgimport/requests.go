@@ -39,7 +39,7 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	case q.Version != formatVersion:
 		return reply, refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
 	case q.Op == OpProbe && q.Needs != nil:
-		return Reply{Member: probeMember(ctx, &r.host, *q.Needs)}, nil
+		return Reply{Member: probeMember(ctx, r.local, *q.Needs)}, nil
 	case v.Primary != r.host.Self && v.Primary != "" && !q.Forwarded:
 		q.Forwarded = true
 		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {
@@ -61,7 +61,7 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 		err = r.submit(ctx, q)
 	case OpCancel:
 		r.cancel(q.Token)
-		r.dropCheck(func(c *check) bool { return c.token == q.Token })
+		r.dropCheck(func(c *checkJob) bool { return c.token == q.Token })
 	case OpAbort:
 		err = r.abort(ctx, q.Force)
 	case OpStatus, OpProgress:
@@ -73,14 +73,14 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	}
 	r.mu.Lock()
 	reply.Job = r.job // before the status, so that a finished job never comes with an older phase
-	reply.Settled = r.session != nil && !r.job.Running
+	reply.Settled = r.attempt != nil && !r.job.Running
 	r.mu.Unlock()
 	reply.Status, err = r.status(ctx, q.Op == OpStatus)
 	return reply, err
 }
 
 func (r *Runner) readState(ctx context.Context) (state, error) {
-	st, err := openStore(ctx, &r.host)
+	st, err := openStore(ctx, r.local)
 	if err != nil {
 		return state{}, err
 	}
@@ -101,7 +101,7 @@ func (r *Runner) rewrite(ctx context.Context, change func(state) (state, error))
 	defer r.control.Unlock()
 	r.stopWorker()
 	defer r.startWorker()
-	st, err := openStore(ctx, &r.host)
+	st, err := openStore(ctx, r.local)
 	if err != nil {
 		return err
 	}
@@ -137,20 +137,20 @@ func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
 	case st.Phase.Active():
 		return nil, r.startAgain(ctx, st, spec)
 	}
-	f, report, err := r.awaitCheck(ctx, q.Token, spec)
+	found, err := r.awaitCheck(ctx, q.Token, spec)
 	if err != nil {
 		return nil, err
 	}
-	if onlyCheck || len(report.Obstacles) > 0 {
-		return &report, nil
+	if onlyCheck || len(found.report.Obstacles) > 0 {
+		return &found.report, nil
 	}
-	return &report, r.rewrite(ctx, func(st state) (state, error) {
+	return &found.report, r.rewrite(ctx, func(st state) (state, error) {
 		if st.Phase.Active() {
 			return st, underWay(st)
 		}
 		return state{Version: formatVersion, ID: newID(), Cluster: r.host.Cluster, Phase: PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
-			Spec: spec, Identity: f.identity, SourceBytes: f.source.Bytes, ClosedLimit: closedLimit(spec, f), Notes: report.Notes,
-			KeptSalts: f.roleSets.keptSalts()}, nil
+			Spec: spec, Identity: found.identity, SourceBytes: found.report.Bytes, ClosedLimit: found.closedLimit, Notes: found.report.Notes,
+			KeptSalts: found.keptSalts}, nil
 	})
 }
 
@@ -161,7 +161,7 @@ func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
 		return underWay(st)
 	}
 	if !reflect.DeepEqual(spec.Source, st.Source) {
-		src, err := r.host.openSource(ctx, spec.Source, "holdfast_import_check")
+		src, err := r.local.openSource(ctx, spec.Source, "holdfast_import_check")
 		if err != nil {
 			return err
 		}
@@ -266,26 +266,27 @@ func orInterrupted(ctx context.Context, err error) error {
 	return fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
 }
 
-func (s *session) runJob(ctx context.Context, j job) {
+func (a *attempt) runJob(ctx context.Context, j job) {
+	r := a.runner
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	result := Job{Op: j.Op, Token: j.Token, Running: true}
-	s.mu.Lock()
-	s.job, s.cancelJob = result, cancel
-	s.mu.Unlock()
+	r.mu.Lock()
+	r.job, r.cancelJob = result, cancel
+	r.mu.Unlock()
 	close(j.accepted)
 
 	var err error
 	if j.Op == OpVerify {
-		err = s.verify(ctx, j.Request, &result)
+		err = a.verify(ctx, j.Request, &result)
 	} else {
-		err = s.switchOver(ctx, j.Request, &result)
+		err = a.switchOver(ctx, j.Request, &result)
 	}
 	err = orInterrupted(ctx, err)
 	if result.Running, result.Failure = false, failureOf(err); err != nil {
-		s.host.Log.Warn("import cutover failed", "err", err)
+		r.host.Log.Warn("import cutover failed", "err", err)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.job, s.step = result, ""
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.job, r.step = result, ""
 }

@@ -40,17 +40,12 @@ type View struct {
 	DataMembers []string
 }
 
-// scratchDir holds the dump of the schema. It is on the data directory's disk.
-func (h *Host) scratchDir() string { return filepath.Clean(h.DataDir) + ".import" }
-
-// rehearsalDir holds the scratch server of a check.
-func (h *Host) rehearsalDir() string { return h.scratchDir() + "-check" }
-
 // Runner carries out the stored import while its member is the primary. It recovers from every
 // error and interruption in one way: it drops all connections and resumes from the stored phase.
 type Runner struct {
-	host Host
-	jobs chan job // to the session that waits for a cutover
+	host  Host
+	local *member
+	jobs  chan job // to the session that waits for a cutover
 
 	control sync.Mutex // held while the worker is started, stopped or replaced
 	ctx     context.Context
@@ -58,16 +53,20 @@ type Runner struct {
 	stop    func() // ends the worker and waits for it; nil if there is none
 
 	mu        sync.Mutex
-	session   *session // the latest, which may have ended
+	attempt   *attempt // the latest, which may have ended
 	step      string
 	err       error // why the last session ended, until the next makes progress
 	job       Job
 	cancelJob context.CancelFunc
-	check     *check // the one that runs, or waits to be collected
+	check     *checkJob // the one that runs, or waits to be collected
 }
 
 // NewRunner returns a runner that does nothing until Run.
-func NewRunner(h Host) *Runner { return &Runner{host: h, jobs: make(chan job)} }
+func NewRunner(h Host) *Runner {
+	local := &member{Cluster: h.Cluster, Self: h.Self, BinDir: h.BinDir, OSUser: h.OSUser,
+		DataDir: h.DataDir, RunDir: h.RunDir, ServerLog: h.ServerLog, Port: h.Port}
+	return &Runner{host: h, local: local, jobs: make(chan job)}
+}
 
 func newID() string { return strings.ToLower(rand.Text()[:8]) }
 
@@ -77,7 +76,7 @@ const watchInterval = 200 * time.Millisecond
 func (r *Runner) Run(ctx context.Context) {
 	leftovers, _ := filepath.Glob(filepath.Join(r.host.RunDir, tlsDirPrefix+"*"))
 	if r.host.DataDir != "" {
-		leftovers = append(leftovers, r.host.scratchDir(), r.host.rehearsalDir())
+		leftovers = append(leftovers, r.local.scratchDir(), r.local.rehearsalDir())
 	}
 	for _, path := range leftovers { // of a killed agent
 		_ = os.RemoveAll(path)
@@ -95,7 +94,7 @@ func (r *Runner) Run(ctx context.Context) {
 		}
 		r.control.Unlock()
 		r.raiseAlarms()
-		r.dropCheck(func(c *check) bool { return !alive || c.abandoned() })
+		r.dropCheck(func(c *checkJob) bool { return !alive || c.abandoned() })
 	}
 }
 
@@ -118,7 +117,7 @@ func (r *Runner) stopWorker() {
 	r.stop = nil
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.session, r.step, r.err = nil, "", nil
+	r.attempt, r.step, r.err = nil, "", nil
 }
 
 // work returns, and holds no connection, once no import is active.
@@ -154,7 +153,7 @@ func (r *Runner) work(ctx context.Context) {
 
 // runSession works on one phase. It returns the phase in which it began.
 func (r *Runner) runSession(ctx context.Context) (Phase, error) {
-	st, err := openStore(ctx, &r.host)
+	st, err := openStore(ctx, r.local)
 	if err != nil {
 		return PhaseNone, err
 	}
@@ -164,18 +163,19 @@ func (r *Runner) runSession(ctx context.Context) (Phase, error) {
 			return st.state().Phase, err
 		}
 	}
-	s, now := &session{Runner: r, store: st}, st.state()
+	s, now := &session{host: r.local, store: st, log: r.host.Log, setStep: r.setStep, recovered: r.recovered}, st.state()
 	if now.Phase.Active() {
-		if s.source, err = r.host.openSource(ctx, now.Source, now.name()); err != nil {
+		if s.source, err = r.local.openSource(ctx, now.Source, now.name()); err != nil {
 			return now.Phase, err
 		}
 		defer s.source.close()
 		s.source.identity, s.source.excluded = now.Identity, now.ExcludeSchemas
 	}
+	a := newAttempt(r, s)
 	r.mu.Lock()
-	r.session = s
+	r.attempt = a
 	r.mu.Unlock()
-	return now.Phase, s.run(ctx)
+	return now.Phase, a.run(ctx)
 }
 
 // setStep shows what the import is doing.
@@ -195,17 +195,33 @@ func (r *Runner) recovered() {
 	r.err = nil
 }
 
-// session is one attempt at one phase, on one connection to the state.
+// session is what every step works with. It lasts for one attempt at one phase, and its fields do not change.
 type session struct {
-	*Runner
+	host   *member
 	store  *store
-	source *source
+	source *source // nil if no import is active
+	log    *slog.Logger
 
-	monitor  monitor
+	setStep   func(step string) // shows in the status what the import is doing
+	recovered func()            // clears the previous session's error from the status
+}
+
+// attempt is a session, with the steps that keep state while it lasts.
+type attempt struct {
+	runner  *Runner
+	session *session
+
+	preparer *preparer
+	cutover  *switcher
+	monitor  *monitor
 	verified verification
+}
 
-	preparing sync.Mutex // held while roles and settings are copied, and while the target opens
-	applied   []string   // the statements that last copied the settings
+func newAttempt(r *Runner, s *session) *attempt {
+	a := &attempt{runner: r, session: s, preparer: newPreparer(s)}
+	a.cutover = newSwitcher(s, a.preparer)
+	a.monitor = newMonitor(s, a.cutover.findBlockers)
+	return a
 }
 
 // startOver is an error after which the copy must be made again.
@@ -221,7 +237,8 @@ func (e *giveUp) Error() string { return e.reason }
 // maxFailures keeps an import that cannot succeed from dumping the source again and again.
 const maxFailures = 3
 
-func (s *session) run(ctx context.Context) (err error) {
+func (a *attempt) run(ctx context.Context) (err error) {
+	s := a.session
 	switch st := s.store.state(); {
 	case !st.Phase.Active():
 		return nil
@@ -234,12 +251,12 @@ func (s *session) run(ctx context.Context) (err error) {
 	case st.Phase == PhaseCutover:
 		return undoCutover(ctx, s)
 	case st.Phase == PhaseCopying:
-		err = s.copy(ctx)
+		err = a.copy(ctx)
 		if e, ok := errors.AsType[*giveUp](err); ok {
 			return s.store.update(ctx, func(st *state) { st.Phase, st.Failure = PhaseAborting, e.reason })
 		}
 	default:
-		err = s.awaitCutover(ctx)
+		err = a.awaitCutover(ctx)
 	}
 	if e, ok := errors.AsType[*startOver](err); ok {
 		if err := s.store.update(ctx, func(st *state) { st.startOver(e.reason) }); err != nil {

@@ -136,7 +136,7 @@ type store struct {
 	durable   atomic.Uint64 // see relay.Flow.Durable
 }
 
-func openStore(ctx context.Context, h *Host) (_ *store, err error) {
+func openStore(ctx context.Context, h *member) (_ *store, err error) {
 	st := &store{turn: make(chan struct{}, 1)}
 	st.current.Store(&state{Version: formatVersion, Phase: PhaseNone})
 	st.conn, err = h.connect(ctx, "postgres", func(_ *pgconn.PgConn, n *pgconn.Notice) {

@@ -25,10 +25,10 @@ const retainedWALAlarm = 1 << 30
 // knownState prefers the latest session's state, which is known to be durable.
 func (r *Runner) knownState(ctx context.Context) (state, error) {
 	r.mu.Lock()
-	s := r.session
+	latest := r.attempt
 	r.mu.Unlock()
-	if s != nil {
-		return s.store.state(), nil
+	if latest != nil {
+		return latest.session.store.state(), nil
 	}
 	st, err := r.readState(ctx)
 	if st.Phase == PhaseCleanup { // a failover could still undo it
@@ -46,22 +46,22 @@ type activity struct {
 }
 
 // activity contacts the source only if observe is set.
-func (r *Runner) activity(observe bool) (a activity, s *session) {
+func (r *Runner) activity(observe bool) (a activity, latest *attempt) {
 	r.mu.Lock()
-	s = r.session
+	latest = r.attempt
 	r.mu.Unlock()
-	if s != nil {
-		if a.observed = s.monitor.latest.Load(); observe {
-			a.observed = s.observe(true)
+	if latest != nil {
+		if a.observed = latest.monitor.lastObservation(); observe {
+			a.observed = latest.monitor.observe(true)
 		}
-		if rel := s.monitor.relay.Load(); rel != nil {
+		if rel := latest.monitor.currentRelay(); rel != nil {
 			a.relay = new(rel.Status())
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.step, a.err = r.step, r.err
-	return a, s
+	return a, latest
 }
 
 func (r *Runner) status(ctx context.Context, observe bool) (Status, error) {
@@ -78,14 +78,14 @@ func (r *Runner) status(ctx context.Context, observe bool) (Status, error) {
 	if !st.Phase.Active() && !st.Phase.Opened() {
 		return status, nil
 	}
-	admin, err := r.host.connect(ctx, "postgres", nil)
+	admin, err := r.local.connect(ctx, "postgres", nil)
 	if err != nil {
 		return status, err
 	}
 	defer closeConn(admin)
 	if st.Phase == PhaseCopying { // the database may vanish while it is measured
 		status.CopiedBytes, _ = value[*int64](ctx, admin, "SELECT (SELECT pg_database_size(oid) FROM pg_database WHERE oid = $1)", st.PlacedOID)
-		status.DumpBytes = new(dirSize(r.host.scratchDir()))
+		status.DumpBytes = new(dirSize(r.local.scratchDir()))
 	}
 	status.RolesWithoutPassword, err = rolesWithoutPassword(ctx, admin, st.Logins)
 	return status, err
@@ -179,8 +179,8 @@ func blockers(st state, a activity, failing bool) (reasons []string) {
 
 func (r *Runner) raiseAlarms() {
 	var failing, wal string
-	if a, s := r.activity(false); s != nil {
-		st := s.store.state()
+	if a, latest := r.activity(false); latest != nil {
+		st := latest.session.store.state()
 		st.Baseline = nil // not needed, and possibly large
 		status := describe(st, a)
 		if len(st.Mismatch) > 0 && st.Phase.Active() {

@@ -27,7 +27,8 @@ import (
 )
 
 // awaitCutover keeps the copy current and runs jobs until the phase changes.
-func (s *session) awaitCutover(ctx context.Context) error {
+func (a *attempt) awaitCutover(ctx context.Context) error {
+	s := a.session
 	if err := placeDatabase(ctx, s); err != nil {
 		return err
 	}
@@ -36,11 +37,31 @@ func (s *session) awaitCutover(ctx context.Context) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	st := s.store.state()
-	var rel *relay.Relay
-	if !st.Offline {
+	rel, err := startFollowing(ctx, s, &background, end)
+	if err != nil {
+		return err
+	}
+	defer a.monitor.watch(ctx, rel)()
+	s.setStep("")
+	s.recovered()
+	for s.store.state().Phase == st.Phase {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case j := <-a.runner.jobs:
+			a.runJob(ctx, j)
+		}
+	}
+	return nil
+}
+
+// startFollowing starts the relay and the subscription. Its goroutines join background and run until ctx ends.
+// They call end if the slot or the state's connection is lost. An offline import has no relay, and only watches that connection.
+func startFollowing(ctx context.Context, s *session, background *sync.WaitGroup, end context.CancelCauseFunc) (rel *relay.Relay, _ error) {
+	if !s.store.state().Offline {
 		l, err := listen(ctx, s)
 		if err != nil {
-			return fmt.Errorf("listen for the subscription: %w", err)
+			return nil, fmt.Errorf("listen for the subscription: %w", err)
 		}
 		rel = relay.New(relay.Options{Backoff: backoff, Explain: func(err error) error { return explainFailure(s, err) }, Trusts: s.host.isBackend, Durable: s.store.durableLSN(),
 			Dial: func(ctx context.Context, encoding string) (*pgconn.PgConn, error) {
@@ -53,22 +74,11 @@ func (s *session) awaitCutover(ctx context.Context) error {
 		background.Go(func() { rel.Serve(ctx, l) })
 		s.setStep("subscribing")
 		if err := subscribe(ctx, s); err != nil {
-			return errors.Join(context.Cause(ctx), fmt.Errorf("subscribe: %w", err))
+			return nil, errors.Join(context.Cause(ctx), fmt.Errorf("subscribe: %w", err))
 		}
 	}
 	background.Go(func() { end(confirm(ctx, s, rel)) })
-	defer s.watchSource(ctx, rel)()
-	s.setStep("")
-	s.recovered()
-	for s.store.state().Phase == st.Phase {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case j := <-s.jobs:
-			s.runJob(ctx, j)
-		}
-	}
-	return nil
+	return rel, nil
 }
 
 const confirmInterval = 500 * time.Millisecond
@@ -114,7 +124,7 @@ func listen(ctx context.Context, s *session) (*net.UnixListener, error) {
 
 // isBackend reports whether a process belongs to this member's Postgres. A backup that is restored
 // on this host has the same subscription and user, and would take changes that the target needs.
-func (h *Host) isBackend(pid int) bool {
+func (h *member) isBackend(pid int) bool {
 	pidFile, err := os.ReadFile(filepath.Join(h.DataDir, "postmaster.pid"))
 	if err != nil {
 		return false
@@ -236,7 +246,7 @@ func explainFailure(s *session, err error) error {
 		}
 		err = &applyError{text}
 	}
-	s.host.Log.Warn("import replication stopped", "err", err)
+	s.log.Warn("import replication stopped", "err", err)
 	return err
 }
 

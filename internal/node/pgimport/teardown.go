@@ -126,7 +126,7 @@ func cleanUp(ctx context.Context, s *session) error {
 	}
 	defer closeConn(admin)
 	replaced := s.store.state().replacedName()
-	old, err := findOccupant(ctx, &s.host, admin, replaced)
+	old, err := findOccupant(ctx, s.host, admin, replaced)
 	if err == nil && old.Empty {
 		err = execAll(ctx, admin, "DROP DATABASE "+ident(replaced)+" WITH (FORCE)")
 	}

@@ -45,6 +45,12 @@ type outcome struct {
 	notes    []string
 }
 
+// readSourceSchema must precede run and the creation of its snapshot.
+func (t *transfer) readSourceSchema(ctx context.Context) (err error) {
+	t.before, err = readSchema(ctx, t.pair.source, t.publication)
+	return err
+}
+
 // run closes snap's connection. Without one, it takes a snapshot of its own.
 func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error) {
 	t.began = true
@@ -62,7 +68,8 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 		return o, err
 	}
 	t.setStep("dumping the schema")
-	if err := t.dump(ctx, name); err != nil {
+	d := &dump{Spec: t.Spec, source: t.source, target: t.target, in: t.in, dir: t.dir, publication: t.publication, sample: t.sample}
+	if err := d.write(ctx, name); err != nil {
 		return o, err
 	}
 	after, err := readSchema(ctx, t.pair.source, t.publication)
@@ -72,23 +79,22 @@ func (t *transfer) run(ctx context.Context, snap snapshot) (o outcome, err error
 	if err := t.prepare(ctx); err != nil { // after the dump, which may name new roles
 		return o, err
 	}
-	plan, err := t.plan(ctx, holder)
-	if err != nil {
+	if err := d.readPlan(ctx, holder, t.pair.target); err != nil {
 		return o, err
 	}
 	t.setStep("restoring the schema")
-	if err := t.restore(ctx, plan.before, "--section=pre-data"); err != nil {
+	if err := d.restoreTables(ctx); err != nil {
 		return o, err
 	}
 	if _, err := syncUndumped(ctx, t.pair); err != nil {
 		return o, err
 	}
 	t.setStep("copying the rows")
-	if err := t.copyRows(ctx, name, tables); err != nil {
+	if t.untried, err = copyRows(ctx, t.source, t.target, t.Spec, name, tables, t.sample); err != nil {
 		return o, err
 	}
 	closeConn(holder) // the source can vacuum and alter its tables again
-	if o.notes, err = t.finish(ctx, plan); err != nil {
+	if o.notes, err = t.finish(ctx, d); err != nil {
 		return o, err
 	}
 	restored, err := readSchema(ctx, t.pair.target, t.publication)
@@ -125,20 +131,34 @@ func holdSnapshot(ctx context.Context, holder *pgx.Conn, snap snapshot) (name st
 	return name, tables, err
 }
 
+// dump carries the schema with pg_dump and pg_restore. Call its methods in their order in this file.
+type dump struct {
+	Spec
+	source      *source
+	target      server
+	in          localpg.Install
+	dir         string
+	publication string // the import's own, which is left out
+	sample      bool   // leave out the foreign keys
+
+	plan restorePlan
+}
+
 const dumpName = "schema.dump"
 
-func (t *transfer) dump(ctx context.Context, snapshot string) error {
-	params := maps.Clone(t.source.params)
+// write runs pg_dump in the named snapshot.
+func (d *dump) write(ctx context.Context, snapshot string) error {
+	params := maps.Clone(d.source.params)
 	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",
 		"options": params["options"] + " -c lc_monetary=C"})
 	args := []string{"--dbname", conninfo.Format(params), "--no-password", "--format=custom", "--file", dumpName, "--schema-only",
 		"--snapshot", snapshot, "--no-sync", "--no-subscriptions", "--quote-all-identifiers",
 		"--lock-wait-timeout", sourceLockTimeout} // it could queue behind an ALTER TABLE that waits for the holder
-	for _, name := range t.ExcludeSchemas {
+	for _, name := range d.ExcludeSchemas {
 		args = append(args, "--exclude-schema", ident(name)) // in quotes, it is no pattern
 	}
-	cmd := t.in.Command(ctx, t.dir, "pg_dump", args...)
-	cmd.Env = append(cmd.Env, "PGPASSWORD="+t.source.password)
+	cmd := d.in.Command(ctx, d.dir, "pg_dump", args...)
+	cmd.Env = append(cmd.Env, "PGPASSWORD="+d.source.password)
 	out, err := localpg.Output(cmd)
 	if strings.Contains(out, "LOCK TABLE ") { // another attempt may get the lock
 		return err
@@ -146,47 +166,72 @@ func (t *transfer) dump(ctx context.Context, snapshot string) error {
 	return programError("dump the schema", out, err)
 }
 
-func (t *transfer) plan(ctx context.Context, source *pgx.Conn) (plan restorePlan, err error) {
+// readPlan decides what the restore runs, and in which order. source must be in the dump's snapshot.
+func (d *dump) readPlan(ctx context.Context, source, target *pgx.Conn) error {
 	const listing = "toc"
-	if _, err := localpg.Output(t.in.Command(ctx, t.dir, "pg_restore", "--list", "--verbose", "--file", listing, dumpName)); err != nil {
-		return plan, err
+	if _, err := localpg.Output(d.in.Command(ctx, d.dir, "pg_restore", "--list", "--verbose", "--file", listing, dumpName)); err != nil {
+		return err
 	}
-	dir, err := os.OpenRoot(t.dir)
-	if err != nil {
-		return plan, err
-	}
-	defer dir.Close() //nolint:errcheck // a directory
-	text, err := dir.ReadFile(listing)
-	if err != nil {
-		return plan, err
-	}
-	entries, err := parseTOC(string(text))
-	if err != nil {
-		return plan, err
-	}
-	superusers, err := column[string](ctx, t.pair.target, "SELECT rolname::text FROM pg_roles WHERE rolsuper")
-	if err != nil {
-		return plan, err
-	}
-	x, err := readExceptions(ctx, source, t.publication, superusers)
-	for _, e := range entries {
-		if t.sample && e.is("FK CONSTRAINT") { // findOrphans tries these on the source
-			x.LeftOut = append(x.LeftOut, e.object)
-		}
-	}
-	return planRestore(entries, x), err
-}
-
-func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string) error {
-	const list = "list"
-	dir, err := os.OpenRoot(t.dir)
+	dir, err := os.OpenRoot(d.dir)
 	if err != nil {
 		return err
 	}
 	defer dir.Close() //nolint:errcheck // a directory
-	params := t.target.params(t.Database)
+	text, err := dir.ReadFile(listing)
+	if err != nil {
+		return err
+	}
+	entries, err := parseTOC(string(text))
+	if err != nil {
+		return err
+	}
+	superusers, err := column[string](ctx, target, "SELECT rolname::text FROM pg_roles WHERE rolsuper")
+	if err != nil {
+		return err
+	}
+	x, err := readExceptions(ctx, source, d.publication, superusers)
+	for _, e := range entries {
+		if d.sample && e.is("FK CONSTRAINT") { // findOrphans tries these on the source
+			x.LeftOut = append(x.LeftOut, e.object)
+		}
+	}
+	d.plan = planRestore(entries, x)
+	return err
+}
+
+// restoreTables creates what must exist before the rows.
+func (d *dump) restoreTables(ctx context.Context) error {
+	return d.restore(ctx, d.plan.before, "--section=pre-data")
+}
+
+// restoreIndexes creates the indexes, the constraints and whatever else follows the rows.
+func (d *dump) restoreIndexes(ctx context.Context) error {
+	for _, step := range []struct {
+		batch
+		jobs int
+	}{{d.plan.indexes, d.Jobs}, {d.plan.attachments, 1}, {d.plan.partitionKeys, 1}, {d.plan.keys, d.Jobs}} {
+		if err := d.restore(ctx, []batch{step.batch}, "--section=post-data", "--jobs", strconv.Itoa(step.jobs)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreEventTriggers comes last, so that the restore fires none.
+func (d *dump) restoreEventTriggers(ctx context.Context) error {
+	return d.restore(ctx, d.plan.triggers)
+}
+
+func (d *dump) restore(ctx context.Context, batches []batch, flags ...string) error {
+	const list = "list"
+	dir, err := os.OpenRoot(d.dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close() //nolint:errcheck // a directory
+	params := d.target.params(d.Database)
 	// The commit that ends the phase waits for the standbys.
-	params["options"] = t.target.settings().With("synchronous_commit", "off").Options()
+	params["options"] = d.target.settings().With("synchronous_commit", "off").Options()
 	for _, b := range batches {
 		if len(b.ids) == 0 {
 			continue
@@ -194,37 +239,49 @@ func (t *transfer) restore(ctx context.Context, batches []batch, flags ...string
 		if err := dir.WriteFile(list, []byte(b.list()), 0o600); err != nil {
 			return err
 		}
-		if err := t.in.Chown(dir, list); err != nil {
+		if err := d.in.Chown(dir, list); err != nil {
 			return err
 		}
 		args := append([]string{"--dbname", conninfo.Format(params), "--no-password", "--exit-on-error", "--no-tablespaces", "--use-list", list}, flags...)
 		if b.noOwner {
 			args = append(args, "--no-owner")
 		}
-		if out, err := localpg.Output(t.in.Command(ctx, t.dir, "pg_restore", append(args, dumpName)...)); err != nil {
+		if out, err := localpg.Output(d.in.Command(ctx, d.dir, "pg_restore", append(args, dumpName)...)); err != nil {
 			return programError("restore the schema", out, err)
 		}
 	}
 	return nil
 }
 
-// copyRows streams each table from the source into the target.
-func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table) error {
-	pairs, closeAll, err := openPairs(ctx, t.source, t.target, t.Spec)
+// syncPublicComment removes initdb's comment on schema public if the source has none.
+// With --quote-all-identifiers, pg_dump does not notice that it was removed.
+func syncPublicComment(ctx context.Context, p pair) error {
+	uncomment, err := column[string](ctx, p.source, `SELECT 'COMMENT ON SCHEMA public IS NULL' FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
+		AND obj_description(oid, 'pg_namespace') IS NULL`)
 	if err != nil {
 		return err
+	}
+	return execAll(ctx, p.target, uncomment...)
+}
+
+// copyRows streams each table from the source into the target.
+// With sample it takes only the first rows, and returns the tables whose checks need rows that the sample lacks.
+func copyRows(ctx context.Context, src *source, target server, spec Spec, snapshot string, tables []table, sample bool) (untried []string, _ error) {
+	pairs, closeAll, err := openPairs(ctx, src, target, spec.Database, spec.Jobs)
+	if err != nil {
+		return nil, err
 	}
 	defer closeAll()
 	for _, p := range pairs {
 		if err := useSnapshot(ctx, p.source, snapshot); err != nil {
-			return err
+			return nil, err
 		}
 		if err := execAll(ctx, p.target, "SET synchronous_commit = off"); err != nil {
-			return err
+			return nil, err
 		}
-		if t.sample {
+		if sample {
 			if err := execAll(ctx, p.source, sameSampleSQL); err != nil {
-				return err
+				return nil, err
 			}
 		}
 	}
@@ -233,53 +290,42 @@ func (t *transfer) copyRows(ctx context.Context, snapshot string, tables []table
 		some := slices.DeleteFunc(slices.Clone(tables), func(x table) bool { return copyWave(x) != wave })
 		if err := eachTable(ctx, pairs, some, func(ctx context.Context, p pair, x table) error {
 			limit := 0
-			if t.sample && !x.Extension {
+			if sample && !x.Extension {
 				limit = sampleRows(x, sampleBytes/int64(len(tables)))
 			}
 			if err := fillTable(ctx, x, p, limit); failedOnlyAsSample(ctx, x, p.source, limit, err) {
 				mu.Lock()
 				defer mu.Unlock()
-				t.untried = append(t.untried, x.Name)
+				untried = append(untried, x.Name)
 				return nil
 			} else if err != nil {
 				return err
 			}
 			return checkGenerated(ctx, x, p, limit)
 		}); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return untried, nil
 }
 
 // finish does what follows the rows. It returns notes on what differs from the source.
-func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string, err error) {
+func (t *transfer) finish(ctx context.Context, d *dump) (notes []string, err error) {
 	p := t.pair
 	if !t.sample {
 		if err := syncLargeObjects(ctx, p); err != nil {
 			return nil, err
 		}
 	}
-	// With --quote-all-identifiers, pg_dump does not notice that initdb's comment was removed.
-	uncomment, err := column[string](ctx, p.source, `SELECT 'COMMENT ON SCHEMA public IS NULL' FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
-		AND obj_description(oid, 'pg_namespace') IS NULL`)
-	if err != nil {
-		return nil, err
-	}
-	if err = execAll(ctx, p.target, uncomment...); err != nil {
+	if err := syncPublicComment(ctx, p); err != nil {
 		return nil, err
 	}
 	if err := syncSequences(ctx, p); err != nil {
 		return nil, err
 	}
 	t.setStep("restoring indexes and constraints")
-	for _, step := range []struct {
-		batch
-		jobs int
-	}{{plan.indexes, t.Jobs}, {plan.attachments, 1}, {plan.partitionKeys, 1}, {plan.keys, t.Jobs}} {
-		if err := t.restore(ctx, []batch{step.batch}, "--section=post-data", "--jobs", strconv.Itoa(step.jobs)); err != nil {
-			return nil, err
-		}
+	if err := d.restoreIndexes(ctx); err != nil {
+		return nil, err
 	}
 	adopted, err := syncOwners(ctx, p)
 	if err != nil {
@@ -299,7 +345,7 @@ func (t *transfer) finish(ctx context.Context, plan restorePlan) (notes []string
 	if err != nil && (!t.sample || !rejectsRows(err)) {
 		return nil, err
 	}
-	if err := t.restore(ctx, plan.triggers); err != nil {
+	if err := d.restoreEventTriggers(ctx); err != nil {
 		return nil, err
 	}
 	var r Report
@@ -345,16 +391,16 @@ func describeCopy(ctx context.Context, r *Report, p pair) error {
 }
 
 // analyze covers partitioned tables, which vacuumdb and autovacuum skip. Each includes its partitions.
-func (t *transfer) analyze(ctx context.Context) (failed []string, err error) {
-	tables, err := records[table](ctx, t.pair.target, `WITH remote AS (SELECT pg_partition_root(oid) FROM pg_class WHERE relkind = 'f' AND relispartition)
+func analyze(ctx context.Context, c *pgx.Conn, target server, spec Spec) (failed []string, err error) {
+	tables, err := records[table](ctx, c, `WITH remote AS (SELECT pg_partition_root(oid) FROM pg_class WHERE relkind = 'f' AND relispartition)
 		SELECT `+relationNameSQL+` AS name FROM `+userRelationsSQL+` WHERE CASE WHEN pg_partition_root(c.oid) IN (SELECT * FROM remote) THEN relkind = 'r'
 			ELSE relkind IN ('r', 'p', 'm') AND NOT relispartition END ORDER BY pg_relation_size(c.oid) DESC`)
 	if err != nil {
 		return nil, err
 	}
-	pairs := make([]pair, t.Jobs)
+	pairs := make([]pair, spec.Jobs)
 	for i := range pairs {
-		if pairs[i].target, err = t.target.connect(ctx, t.Database, nil); err != nil {
+		if pairs[i].target, err = target.connect(ctx, spec.Database, nil); err != nil {
 			return nil, err
 		}
 		defer pairs[i].close()

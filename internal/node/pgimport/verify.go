@@ -34,10 +34,11 @@ const (
 )
 
 // openPairs lets the cutover overlook the sessions of the superusers that the request allows.
-func (s *session) openPairs(ctx context.Context, q Request) ([]pair, func(), error) {
-	pairs, closeAll, err := openPairs(ctx, s.source, s.host.local(), s.store.state().Spec)
+func (sw *switcher) openPairs(ctx context.Context, allowSuperusers []string) ([]pair, func(), error) {
+	st := sw.store.state()
+	pairs, closeAll, err := openPairs(ctx, sw.source, sw.host.local(), st.Database, st.Jobs)
 	if err == nil {
-		if err = execAll(ctx, pairs[0].source, setListSQL(allowedSetting, q.AllowSuperusers)); err != nil {
+		if err = execAll(ctx, pairs[0].source, setListSQL(allowedSetting, allowSuperusers)); err != nil {
 			closeAll()
 		}
 	}
@@ -45,18 +46,19 @@ func (s *session) openPairs(ctx context.Context, q Request) ([]pair, func(), err
 }
 
 // verify does the slow part of a cutover while the source takes writes.
-func (s *session) verify(ctx context.Context, q Request, result *Job) error {
-	s.verified = verification{}
-	pairs, closeAll, err := s.openPairs(ctx, q)
+func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
+	s := a.session
+	a.verified = verification{}
+	pairs, closeAll, err := a.cutover.openPairs(ctx, q.AllowSuperusers)
 	if err != nil {
 		return err
 	}
 	defer closeAll()
 	s.setStep("checking the source")
-	if err := s.checkBlockers(ctx, pairs[0]); err != nil {
+	if err := a.cutover.checkBlockers(ctx, pairs[0]); err != nil {
 		return err
 	}
-	if rel := s.monitor.relay.Load(); rel != nil { // an offline import compares its tables after writes stop
+	if rel := a.monitor.currentRelay(); rel != nil { // an offline import compares its tables after writes stop
 		if result.Tables, err = verifyStreamed(ctx, s, pairs, rel); err != nil {
 			return err
 		}
@@ -64,14 +66,14 @@ func (s *session) verify(ctx context.Context, q Request, result *Job) error {
 			return err
 		}
 	}
-	s.verified = verification{q.Token, time.Now(), result.Tables}
+	a.verified = verification{q.Token, time.Now(), result.Tables}
 	return nil
 }
 
 // checkBlockers gives monitoring tools that connect as a superuser a moment to leave.
-func (s *session) checkBlockers(ctx context.Context, p pair) error {
+func (sw *switcher) checkBlockers(ctx context.Context, p pair) error {
 	return wait.Retry(ctx, time.Second, 300*time.Millisecond, func() error {
-		blockers, err := s.findBlockers(ctx, p)
+		blockers, err := sw.findBlockers(ctx, p)
 		if err == nil && len(blockers) > 0 {
 			err = refuse("%s", strings.Join(blockers, "; "))
 		}
