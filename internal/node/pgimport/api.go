@@ -2,11 +2,7 @@
 
 package pgimport
 
-import (
-	"errors"
-	"fmt"
-	"time"
-)
+import "time"
 
 // Path takes a Request on the admin socket and between agents.
 const Path = "/import"
@@ -54,9 +50,6 @@ type Reply struct {
 	Revision int `json:"revision,omitempty"`
 }
 
-// revision counts the additions to formatVersion that older agents would silently ignore.
-const revision = 1
-
 // Job is the latest verification or switch on this primary, or a check that has no report yet.
 type Job struct {
 	Op       Op       `json:"op"`
@@ -66,48 +59,6 @@ type Job struct {
 	Reopened bool     `json:"reopened,omitempty"` // a failed switch has reopened the source
 	Tables   int      `json:"tables,omitempty"`   // compared and found equal
 	GapMS    float64  `json:"gap_ms,omitempty"`   // from closing the source to opening the target
-}
-
-// FailureKind selects the exit code.
-type FailureKind string
-
-// The kinds of failure.
-const (
-	Failed     FailureKind = "failed"
-	Refused    FailureKind = "refused"
-	Mismatched FailureKind = "mismatched"
-)
-
-// Failure is an error that crosses the network.
-type Failure struct {
-	Kind FailureKind `json:"kind"`
-	Text string      `json:"text"`
-}
-
-func (f *Failure) Error() string { return f.Text }
-
-func refuse(format string, args ...any) error {
-	return &Failure{Refused, fmt.Sprintf(format, args...)}
-}
-
-func isRefusal(err error) bool {
-	f, ok := errors.AsType[*Failure](err)
-	return ok && f.Kind == Refused
-}
-
-func mismatch(tables []string) error {
-	return &Failure{Mismatched, "the contents of " + shortList(tables) + " differ between the source and the target: abort the import and start again. " +
-		"If that recurs for a table without a primary key, add one or use --offline"}
-}
-
-func failureOf(err error) *Failure {
-	if err == nil {
-		return nil
-	}
-	if f, ok := errors.AsType[*Failure](err); ok {
-		return &Failure{f.Kind, err.Error()}
-	}
-	return &Failure{Failed, err.Error()}
 }
 
 // Status is the output of `holdfast import status --json`. What is unknown is omitted.
@@ -140,3 +91,9 @@ type Status struct {
 	ReopenSQL            []string `json:"reopen_sql,omitempty"`  // reopens the source while it may be closed
 	CleanupSQL           []string `json:"cleanup_sql,omitempty"` // removes what is left on the source
 }
+
+// Default limits for the time without writes.
+const (
+	DefaultTimeout        = 10 * time.Second
+	DefaultOfflineTimeout = time.Hour
+)

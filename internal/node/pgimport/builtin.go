@@ -78,20 +78,31 @@ func recheckUndumped(ctx context.Context, p pair) error {
 	return err
 }
 
-// describeRoleGrants leaves out the roles that do not arrive, or not with CREATEROLE.
-func describeRoleGrants(r *Report, grants []undumped.Grant, roles []role) {
-	attributes := map[string]string{}
-	for _, role := range roles {
-		attributes[role.Name] = role.Attributes
+// completeUserMappings copies the options that only a mapping's own role can read, and pg_dump has
+// therefore left out. It returns the mappings of the roles that the import cannot become.
+func completeUserMappings(ctx context.Context, p pair) (unreadable []string, err error) {
+	mappings, err := records[struct {
+		ID           uint32
+		Role, Server string
+	}](ctx, p.source, `SELECT umid::int8 AS id, usename AS role, srvname AS server FROM pg_user_mappings
+		WHERE umoptions IS NULL AND current_setting('is_superuser') = 'off' ORDER BY 2, 3`)
+	if err != nil {
+		return nil, err
 	}
-	var statements []string
-	for _, g := range grants {
-		if strings.Contains(attributes[g.Admin], " CREATEROLE") && attributes[g.Role] != "" && !isProviderRole(g.Role) {
-			statements = append(statements, g.SQL+";")
+	for _, m := range mappings {
+		results, err := p.source.PgConn().Exec(ctx, fmt.Sprintf(`SET LOCAL ROLE %s; SELECT string_agg(format('ADD %%I %%L', option_name, option_value), ', ')
+			FROM pg_user_mappings, pg_options_to_table(umoptions) WHERE umid = %d`, ident(m.Role), m.ID)).ReadAll()
+		if p.source.IsClosed() {
+			return nil, err
+		}
+		if err != nil || results[1].Rows[0][0] == nil {
+			unreadable = append(unreadable, m.Role+" on "+m.Server)
+			continue
+		}
+		err = execQuietly(ctx, p.target, "ALTER USER MAPPING FOR "+ident(m.Role)+" SERVER "+ident(m.Server)+" OPTIONS ("+string(results[1].Rows[0][0])+")")
+		if err != nil && !isUndefined(err) { // its server may be left out
+			return nil, fmt.Errorf("copy the user mapping of %s on %s: %w", m.Role, m.Server, err)
 		}
 	}
-	if len(statements) > 0 {
-		r.Notes = append(r.Notes, "From PostgreSQL 16 on, CREATEROLE manages only the roles on which it has the ADMIN option. To keep that power, run this here as "+
-			superuser+" after the cutover: "+strings.Join(statements, " "))
-	}
+	return unreadable, nil
 }

@@ -3,7 +3,6 @@
 package pgimport
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -12,11 +11,6 @@ import (
 
 // importRole is the role that the manual and every fix create on the source. It is never carried.
 const importRole = "holdfast_import"
-
-// providerRoles matches the roles with which managed services run a server.
-const providerRoles = `^(rds(admin|repladmin|topmgr|proxyadmin)|azuresu|azure_superuser|cloudsql(admin|agent|replica|importexport|observability)|cloud_admin|supabase_.*)$`
-
-var isProviderRole = regexp.MustCompile(providerRoles).MatchString
 
 // The rights that an import needs, and an application does not.
 var (

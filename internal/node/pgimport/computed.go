@@ -3,21 +3,17 @@
 package pgimport
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // This file compares what the target computes itself, because it cannot be written.
-
-// obstacleError is an error of the transfer that knows its fix.
-type obstacleError struct{ Obstacle }
-
-func (e *obstacleError) Error() string { return e.Problem }
-
-// sameSampleSQL makes LIMIT return the same rows each time within a snapshot.
-const sameSampleSQL = `SET LOCAL synchronize_seqscans = off; SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL enable_indexonlyscan = off;
-SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off`
 
 // checkGenerated follows fill, in the same snapshot and with the same limit.
 func checkGenerated(ctx context.Context, t table, p pair, limit int) error {
@@ -87,4 +83,64 @@ func changedMatviews(ctx context.Context, p pair) (changed []string, err error) 
 		}
 	}
 	return changed, nil
+}
+
+func compareSchemas(ctx context.Context, p pair, st state) ([]string, error) {
+	var source, target schema
+	var both errgroup.Group
+	both.Go(func() (err error) {
+		source, err = readSchema(ctx, p.source, st.name())
+		return err
+	})
+	both.Go(func() (err error) {
+		target, err = readSchema(ctx, p.target, st.name())
+		return err
+	})
+	if err := both.Wait(); err != nil {
+		return nil, err
+	}
+	return st.Baseline.differences(source, target), nil
+}
+
+func schemaBlocker(differences []string) string {
+	return "the schemas differ: " + shortList(differences) + ". Make the same change on the target as user holdfast, undo it, or abort and start again"
+}
+
+// rightsNotes names the objects whose owner or privileges differ, which no way of printing explains.
+func rightsNotes(ctx context.Context, b baseline, p pair, publication string) ([]string, error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	source, sourceErr := readHashes(ctx, p.source, publication, true)
+	target, targetErr := readHashes(ctx, p.target, publication, true)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(name string) bool {
+		return source[name] == 0 || target[name] == 0 || source[name] == target[name]
+	})
+	if err := cmp.Or(sourceErr, targetErr); err != nil || len(names) == 0 {
+		return nil, err
+	}
+	return []string{"These objects have another owner or other privileges than on the source, so compare them in psql: " + list(names) + "."}, nil
+}
+
+// describeCopy notes what pg_restore cannot reproduce.
+func describeCopy(ctx context.Context, r *Report, p pair) error {
+	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + superuserObjectsSQL
+	const columnsSQL = `SELECT coalesce(json_object_agg(` + relationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + userRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
+	// findUndumped cannot see a change in the transaction that created the extension.
+	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
+		FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
+	for _, x := range []struct{ sql, text string }{
+		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " + superuser + " before the cutover"},
+		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + superuser},
+		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
+	} {
+		source, err1 := value[map[string]string](ctx, p.source, x.sql)
+		target, err2 := value[map[string]string](ctx, p.target, x.sql)
+		if err := errors.Join(err1, err2); err != nil {
+			return err
+		}
+		r.note(x.text, slices.DeleteFunc(slices.Sorted(maps.Keys(source)), func(name string) bool { return target[name] == "" || target[name] == source[name] }))
+	}
+	return nil
 }

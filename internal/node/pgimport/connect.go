@@ -16,10 +16,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/procfs"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // sessionSettings makes both servers print values and names alike, whatever their version and the
@@ -293,20 +296,6 @@ func (s *source) connectPastFence(ctx context.Context) (*pgx.Conn, error) {
 	return c, err
 }
 
-const (
-	tooManyConnections = "53300"
-	internalError      = "XX000" // Neon's proxy gives every failed login this code
-)
-
-func sqlState(err error) string {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
-func refusedByServer(err error) bool { return sqlState(err) != "" }
-
 // pair is a session on each side.
 type pair struct{ source, target *pgx.Conn }
 
@@ -332,4 +321,86 @@ func openPairs(ctx context.Context, src *source, target server, database string,
 		closeAll()
 	}
 	return pairs, closeAll, err
+}
+
+// snapshot shows exactly the transactions that commit before lsn. It lasts while conn stays idle.
+type snapshot struct {
+	conn *pgx.Conn
+	name string
+	lsn  wal.LSN
+}
+
+// createSlot waits for the source's running transactions.
+func (s *source) createSlot(ctx context.Context, nameAndOptions string) (snap snapshot, err error) {
+	if snap.conn, err = s.connectReplication(ctx); err != nil {
+		return snap, err
+	}
+	results, err := snap.conn.PgConn().Exec(ctx, "CREATE_REPLICATION_SLOT "+nameAndOptions+" LOGICAL pgoutput EXPORT_SNAPSHOT").ReadAll()
+	if err == nil {
+		row := results[0].Rows[0]
+		snap.name = string(row[2])
+		snap.lsn, err = wal.ParseLSN(string(row[1]))
+	}
+	if err != nil {
+		closeConn(snap.conn)
+		return snap, fmt.Errorf("create a replication slot: %w", err)
+	}
+	return snap, nil
+}
+
+// eachTable spreads work over the pairs.
+func eachTable(ctx context.Context, pairs []pair, tables []table, work func(context.Context, pair, table) error) error {
+	queue := make(chan table, len(tables))
+	for _, t := range tables {
+		queue <- t
+	}
+	close(queue)
+	workers, ctx := errgroup.WithContext(ctx)
+	for _, p := range pairs {
+		workers.Go(func() error {
+			for t := range queue {
+				if err := work(ctx, p, t); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return workers.Wait()
+}
+
+// backoff is the delay before the next attempt: 1 s, doubling to 30 s.
+func backoff(failures int) time.Duration {
+	return min(time.Second<<min(max(failures-1, 0), 5), 30*time.Second)
+}
+
+func makeScratchDir(in localpg.Install, dir string) error {
+	parent, err := os.OpenRoot(filepath.Dir(dir))
+	if err != nil {
+		return err
+	}
+	defer parent.Close() //nolint:errcheck // a directory
+	name := filepath.Base(dir)
+	if err := parent.RemoveAll(name); err != nil {
+		return err
+	}
+	if err := parent.Mkdir(name, 0o700); err != nil {
+		return err
+	}
+	return in.Chown(parent, name)
+}
+
+// isBackend reports whether a process belongs to this member's Postgres. A backup that is restored
+// on this host has the same subscription and user, and would take changes that the target needs.
+func (h *member) isBackend(pid int) bool {
+	pidFile, err := os.ReadFile(filepath.Join(h.DataDir, "postmaster.pid"))
+	if err != nil {
+		return false
+	}
+	process, err := procfs.NewProc(pid)
+	if err != nil {
+		return false
+	}
+	stat, err := process.Stat()
+	return err == nil && strings.HasPrefix(string(pidFile), strconv.Itoa(stat.PPID)+"\n")
 }

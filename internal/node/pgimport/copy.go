@@ -6,70 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// copy makes the first copy from nothing. A snapshot cannot be resumed, so it removes what an
-// earlier attempt left.
-func (a *attempt) copy(ctx context.Context) error {
-	s := a.session
-	st := s.store.state()
-	s.setStep("removing an earlier copy")
-	if err := dropCopy(ctx, s); err != nil {
-		return err
-	}
-	var p pair
-	defer func() { p.close() }()
-	var err error
-	if p.source, err = s.source.connect(ctx); err != nil {
-		return err
-	}
-	if err := releaseSource(ctx, p.source, st); err != nil {
-		return err
-	}
-	s.setStep("creating the database and the roles")
-	if err := createDatabase(ctx, p.source, s.host.local(), st.name()); isPermanent(err) {
-		return &giveUp{err.Error()}
-	} else if err != nil {
-		return err
-	}
-	// The copy runs under its final name, on which extensions and functions may depend.
-	if err := placeDatabase(ctx, s); err != nil {
-		return err
-	}
-	if p.target, err = s.host.connect(ctx, st.Database, nil); err != nil {
-		return err
-	}
-	t := &transfer{Spec: st.Spec, pair: p, source: s.source, target: s.host.local(), dir: s.host.scratchDir(), publication: st.name(), setStep: s.setStep,
-		prepare: func(ctx context.Context) error { return a.preparer.prepare(ctx, p) }}
-	if err := a.fill(ctx, t); err != nil {
-		return t.afterFailure(ctx, err)
-	}
-	return nil
-}
-
-func createDatabase(ctx context.Context, source *pgx.Conn, target server, name string) error {
-	d, err := record[database](ctx, source, databaseSQL)
-	if err != nil {
-		return err
-	}
-	admin, err := target.connect(ctx, "postgres", nil)
-	if err != nil {
-		return err
-	}
-	defer closeConn(admin)
-	if err := execAll(ctx, admin, d.createSQL(name, target.major)); err != nil {
-		return fmt.Errorf("create the database: %w", err)
-	}
-	return nil
-}
 
 // publish lists the tables, because FOR ALL TABLES needs a superuser and would include keyless ones.
 func publish(ctx context.Context, c *pgx.Conn, name string) error {
@@ -88,89 +32,74 @@ func publish(ctx context.Context, c *pgx.Conn, name string) error {
 	return execAll(ctx, c, statements...)
 }
 
-// snapshot shows exactly the transactions that commit before lsn. It lasts while conn stays idle.
-type snapshot struct {
-	conn *pgx.Conn
-	name string
-	lsn  wal.LSN
-}
-
-// createSlot waits for the source's running transactions.
-func (s *source) createSlot(ctx context.Context, nameAndOptions string) (snap snapshot, err error) {
-	if snap.conn, err = s.connectReplication(ctx); err != nil {
-		return snap, err
-	}
-	results, err := snap.conn.PgConn().Exec(ctx, "CREATE_REPLICATION_SLOT "+nameAndOptions+" LOGICAL pgoutput EXPORT_SNAPSHOT").ReadAll()
-	if err == nil {
-		row := results[0].Rows[0]
-		snap.name = string(row[2])
-		snap.lsn, err = wal.ParseLSN(string(row[1]))
-	}
+// splitTables separates the tables that the subscription keeps current from all others.
+func splitTables(ctx context.Context, p pair, name string) (streamed, others []table, err error) {
+	tables, err := listTables(ctx, p.source, name)
 	if err != nil {
-		closeConn(snap.conn)
-		return snap, fmt.Errorf("create a replication slot: %w", err)
+		return nil, nil, err
 	}
-	return snap, nil
-}
-
-// fill runs the transfer, and ends the phase.
-func (a *attempt) fill(ctx context.Context, t *transfer) (err error) {
-	s := a.session
-	st := s.store.state()
-	if t.in, err = s.host.programs(ctx); err != nil {
-		return err
-	}
-	defer os.RemoveAll(t.dir) //nolint:errcheck // the next attempt or agent tries again
-	if err := makeScratchDir(t.in, t.dir); err != nil {
-		return fmt.Errorf("create a directory for the dump: %w", err)
-	}
-	if err := t.readSourceSchema(ctx); err != nil {
-		return err
-	}
-	var snap snapshot
-	if !st.Offline {
-		s.setStep("creating the publication")
-		if err := publish(ctx, t.pair.source, st.name()); err != nil {
-			return fmt.Errorf("create the publication: %w", err)
-		}
-		s.setStep("creating the slot, which waits for the source's open transactions")
-		if snap, err = s.source.createSlot(ctx, ident(st.name())); err != nil {
-			return err
+	subscribed, err := column[string](ctx, p.target, `SELECT `+relationNameSQL+` FROM `+userRelationsSQL+` JOIN pg_subscription_rel ON srrelid = c.oid
+		JOIN pg_subscription s ON s.oid = srsubid WHERE subname = $1 AND srsubstate = 'r'`, name)
+	slices.Sort(subscribed)
+	for _, t := range tables {
+		if _, found := slices.BinarySearch(subscribed, t.Name); found && t.Published {
+			streamed = append(streamed, t)
+		} else {
+			others = append(others, t)
 		}
 	}
-	s.recovered()
-	defer a.monitor.watch(ctx, nil)()
-	o, err := t.run(ctx, snap)
+	return streamed, others, err
+}
+
+// unsubscribe drops the subscription without contacting the source.
+func unsubscribe(ctx context.Context, s *session) error {
+	admin, err := s.host.connect(ctx, "postgres", nil)
 	if err != nil {
 		return err
 	}
-	s.setStep("gathering statistics")
-	failed, err := analyze(ctx, t.pair.target, t.target, t.Spec)
+	defer closeConn(admin)
+	name := s.store.state().name()
+	databases, err := column[string](ctx, admin, "SELECT datname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname = $1", name)
+	if err != nil || len(databases) == 0 {
+		return err
+	}
+	c, err := s.host.connect(ctx, databases[0], nil)
 	if err != nil {
 		return err
 	}
-	if err := s.store.setDurable(ctx, snap.lsn); err != nil {
+	defer closeConn(c)
+	alter := "ALTER SUBSCRIPTION " + ident(name)
+	return execQuietly(ctx, c, alter+" DISABLE", alter+" SET (slot_name = NONE)", "DROP SUBSCRIPTION "+ident(name))
+}
+
+// releaseSource drops the slot, and the publication if c is in its database.
+func releaseSource(ctx context.Context, c *pgx.Conn, st state) error {
+	if err := endOwnSessions(ctx, c, st.name()); err != nil || st.Offline {
 		return err
 	}
-	r := Report{Notes: o.notes}
-	r.note("ANALYZE failed for these tables; run it after the cutover", failed)
-	return s.store.update(ctx, func(st *state) {
-		st.Phase, st.Baseline, st.Notes = st.waitingPhase(), o.baseline, union(st.Notes, r.Notes)
+	if err := execAll(ctx, c, dropSlotSQL(st.name()), dropPublicationSQL(st.name())); err != nil {
+		return fmt.Errorf("drop the slot and the publication: %w", err)
+	}
+	return nil
+}
+
+// endOwnSessions ends what earlier attempts left running, so that none of their statements comes late.
+func endOwnSessions(ctx context.Context, c *pgx.Conn, name string) error {
+	return wait.Retry(ctx, 30*time.Second, 20*time.Millisecond, func() error {
+		left, err := column[bool](ctx, c, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+			WHERE usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()`, name)
+		if c.IsClosed() {
+			return nil // the caller's next statement fails
+		}
+		if err == nil && len(left) > 0 {
+			err = errors.New("earlier sessions of the import on the source do not end")
+		}
+		return err
 	})
 }
 
-// afterFailure decides whether another attempt could succeed.
-func (t *transfer) afterFailure(ctx context.Context, err error) error {
-	if ctx.Err() != nil || errors.Is(err, errStore) || execAll(ctx, t.pair.source, "SELECT") != nil || execAll(ctx, t.pair.target, "SELECT") != nil {
-		return err // a server went away, which does not count as a failure
-	}
-	now, readErr := readSchema(ctx, t.pair.source, t.publication)
-	switch {
-	case readErr == nil && maps.Equal(now, t.before) && isPermanent(err):
-		o := t.explain(ctx, err)
-		return &giveUp{o.Problem + ". Fix: " + o.Fix}
-	case t.began:
-		return &startOver{err.Error()}
-	}
-	return err // nothing was read yet, so the source is not burdened
+func dropSlotSQL(name string) string {
+	return "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = " + literal(name)
 }
+
+func dropPublicationSQL(name string) string { return "DROP PUBLICATION IF EXISTS " + ident(name) }

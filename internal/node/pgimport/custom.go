@@ -32,8 +32,6 @@ const (
 	customValuesSQL = `SELECT coalesce(json_object_agg(n, current_setting(n, true)) FILTER (WHERE current_setting(n, true) IS NOT NULL), '{}') FROM unnest($1::text[]) n
 	WHERE n NOT LIKE 'holdfast.%' AND n NOT IN (SELECT lower(name) FROM pg_settings WHERE source = 'default' OR context NOT IN ('user', 'superuser'))
 	AND n NOT IN (SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting WHERE ` + ownScopesSQL + `)`
-
-	insufficientPrivilege = "42501"
 )
 
 // changedCustomSettings returns the source's values that the cluster does not share. It loads the

@@ -15,12 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
 )
 
-// Default limits for the time without writes.
-const (
-	DefaultTimeout        = 10 * time.Second
-	DefaultOfflineTimeout = time.Hour
-)
-
 // commitTimeout bounds the wait for the standbys when the target opens.
 const commitTimeout = 30 * time.Second
 
@@ -90,15 +84,6 @@ func (sw *switcher) run(ctx context.Context, rel *relay.Relay, timeout time.Dura
 		_ = sw.store.update(ctx, func(st *state) { st.Unpublished = true })
 	}
 	return result, nil
-}
-
-// open enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
-func (s *state) open(activeJobs, idleJobs []int64) {
-	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, activeJobs, idleJobs, time.Now().UTC().Truncate(time.Second)
-	if missing := s.Baseline.missing(); len(missing) > 0 {
-		s.Notes = union(s.Notes, []string{missingNote(missing)})
-	}
-	s.Baseline = nil
 }
 
 // rehearse runs the steps that will follow the last write. That finds their errors in time, warms
@@ -243,21 +228,26 @@ func confirmClosed(ctx context.Context, source *pgx.Conn, limit int) error {
 	return err
 }
 
-// switchOver needs a recent comparison with the same token, and uses it up.
-func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error {
-	verified := a.verified
-	if a.verified = (verification{}); verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
-		return refuse("the comparison is out of date: run `holdfast import cutover` again")
+// openPairs lets the cutover overlook the sessions of the superusers that the request allows.
+func (sw *switcher) openPairs(ctx context.Context, allowSuperusers []string) ([]pair, func(), error) {
+	st := sw.store.state()
+	pairs, closeAll, err := openPairs(ctx, sw.source, sw.host.local(), st.Database, st.Jobs)
+	if err == nil {
+		if err = execAll(ctx, pairs[0].source, setListSQL(allowedSetting, allowSuperusers)); err != nil {
+			closeAll()
+		}
 	}
-	timeout := cmp.Or(q.Timeout, DefaultTimeout)
-	if a.session.store.state().Offline {
-		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
+	return pairs, closeAll, err
+}
+
+// cronJobs are the jobs of the source's database.
+type cronJobs struct{ Active, Idle []int64 }
+
+func readCronJobs(ctx context.Context, source *pgx.Conn) (cronJobs, error) {
+	installed, err := value[bool](ctx, source, "SELECT EXISTS (SELECT FROM pg_extension e WHERE extname = 'pg_cron' AND NOT "+excludedExtensionSQL+")")
+	if err != nil || !installed {
+		return cronJobs{}, err
 	}
-	outcome, err := a.cutover.run(ctx, a.monitor.currentRelay(), timeout, q.AllowSuperusers)
-	result.Reopened = outcome.reopened
-	if err != nil {
-		return err
-	}
-	result.Tables, result.GapMS = verified.tables+outcome.tables, outcome.gapMS
-	return nil
+	return record[cronJobs](ctx, source, `SELECT array_agg(jobid) FILTER (WHERE active) AS active, array_agg(jobid) FILTER (WHERE NOT active) AS idle
+		FROM cron.job WHERE database = current_database()`)
 }

@@ -17,16 +17,6 @@ import (
 
 // This file creates, names, opens and drops the target database.
 
-// database is what CREATE DATABASE needs.
-type database struct {
-	Owner, Encoding, Collate, CType string
-	Provider, Locale, Rules         string // of PostgreSQL 15 and later
-}
-
-const databaseSQL = `SELECT pg_get_userbyid(datdba) AS owner, pg_encoding_to_char(encoding) AS encoding, datcollate AS collate, datctype AS ctype,
-	j ->> 'datlocprovider' AS provider, coalesce(j ->> 'datlocale', j ->> 'daticulocale') AS locale, j ->> 'daticurules' AS rules
-FROM pg_database d, to_json(d) j WHERE datname = current_database()`
-
 // createSQL makes a database that only superusers can enter.
 func (d database) createSQL(name string, targetMajor int) string {
 	sql := fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 CONNECTION LIMIT 0 ENCODING %s LC_COLLATE %s LC_CTYPE %s",
@@ -199,23 +189,18 @@ func dropCopy(ctx context.Context, s *session) error {
 	return execAll(ctx, admin, "DROP DATABASE IF EXISTS "+ident(st.name())+" WITH (FORCE)")
 }
 
-// unsubscribe drops the subscription without contacting the source.
-func unsubscribe(ctx context.Context, s *session) error {
-	admin, err := s.host.connect(ctx, "postgres", nil)
+func createDatabase(ctx context.Context, source *pgx.Conn, target server, name string) error {
+	d, err := record[database](ctx, source, databaseSQL)
+	if err != nil {
+		return err
+	}
+	admin, err := target.connect(ctx, "postgres", nil)
 	if err != nil {
 		return err
 	}
 	defer closeConn(admin)
-	name := s.store.state().name()
-	databases, err := column[string](ctx, admin, "SELECT datname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname = $1", name)
-	if err != nil || len(databases) == 0 {
-		return err
+	if err := execAll(ctx, admin, d.createSQL(name, target.major)); err != nil {
+		return fmt.Errorf("create the database: %w", err)
 	}
-	c, err := s.host.connect(ctx, databases[0], nil)
-	if err != nil {
-		return err
-	}
-	defer closeConn(c)
-	alter := "ALTER SUBSCRIPTION " + ident(name)
-	return execQuietly(ctx, c, alter+" DISABLE", alter+" SET (slot_name = NONE)", "DROP SUBSCRIPTION "+ident(name))
+	return nil
 }

@@ -10,117 +10,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// This file decides whether an error of the copy would recur, and turns it into an obstacle.
-
-const undefinedTable = "42P01"
-
-// isUndefined reports whether a statement named an object that does not exist.
-func isUndefined(err error) bool {
-	return slices.Contains([]string{undefinedTable, "42883", "42704", "42703", "3F000"}, sqlState(err))
-}
-
-// hasClass reports whether err has an SQLSTATE that begins with one of the prefixes.
-func hasClass(err error, prefixes ...string) bool {
-	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(sqlState(err), p) })
-}
-
-// isPermanent reports whether a server rejected a statement for what it says, rather than for when
-// it came. Lost connections, lock conflicts, cancellations and exhausted slots can pass.
-func isPermanent(err error) bool {
-	if _, rejected := errors.AsType[*statementError](err); rejected || isRefusal(err) {
-		return true
-	}
-	if _, known := errors.AsType[*obstacleError](err); known {
-		return true
-	}
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && e.SeverityUnlocalized == "ERROR" && !hasClass(err, "08", "40", "53300", "53400", "55006", "55P03", "57", "58030", "72")
-}
-
-// rejection makes a refusal of an error that only the user can correct.
-func rejection(doing string, err error) error {
-	if isPermanent(err) {
-		return refuse("this cluster cannot %s: %s", doing, describeError(err))
-	}
-	return err
-}
-
-// describeError adds a server's details, which name the row or the function.
-func describeError(err error) string {
-	text := err.Error()
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		for _, more := range []string{e.Detail, e.Hint, e.Where} {
-			if more != "" {
-				text += "; " + shorten(strings.TrimSuffix(more, "."))
-			}
-		}
-	}
-	return text
-}
-
-func shorten(text string) string {
-	const most = 300
-	if runes := []rune(strings.Join(strings.Fields(text), " ")); len(runes) > most {
-		return string(runes[:most]) + "…"
-	}
-	return strings.Join(strings.Fields(text), " ")
-}
-
-// statementError is a statement of pg_dump or pg_restore that a server rejected. Neither program
-// prints the SQLSTATE.
-type statementError struct {
-	doing, message, context, statement string
-	detailed                           bool // a constraint names the row that it rejects
-}
-
-func (e *statementError) Error() string {
-	text := e.doing + ": " + e.message
-	if e.context != "" {
-		text += "; " + e.context
-	}
-	if e.statement != "" {
-		text += "; the statement was " + pretty(e.statement)
-	}
-	return text
-}
-
-var (
-	serverLine  = regexp.MustCompile(`(?m)\b(ERROR|DETAIL|HINT|CONTEXT):  (.*?)\.?$`)
-	commandText = regexp.MustCompile(`(?s)Command was: (?:--[^\n]*\n|\s)*(.*?)(?:\bOPTIONS\b|;\n|$)`) // options can hold passwords
-)
-
-// programError picks a server's error from the output of a program that failed.
-func programError(doing, output string, err error) error {
-	if err == nil {
-		return nil
-	}
-	e := &statementError{doing: doing}
-	for _, m := range serverLine.FindAllStringSubmatch(output, -1) {
-		switch {
-		case m[1] == "ERROR" && e.message != "": // of another job
-		case m[1] == "ERROR":
-			e.message = m[2]
-		case e.message == "":
-		case m[1] == "CONTEXT":
-			_, rest, _ := strings.Cut(output, "CONTEXT:  ") // it has a line for each function
-			rest, _, _ = strings.Cut(rest, "Command was:")
-			e.context = shorten(rest)
-		default:
-			e.message, e.detailed = e.message+"; "+shorten(m[2]), e.detailed || m[1] == "DETAIL"
-		}
-	}
-	if e.message == "" {
-		return err
-	}
-	if m := commandText.FindStringSubmatch(output); m != nil {
-		e.statement = shorten(m[1])
-	}
-	return e
-}
+// This file turns an error of the copy into an obstacle.
 
 const fixRows = "correct or delete those rows on the source, or create the constraint again there as NOT VALID"
 
@@ -200,4 +96,29 @@ func (t *transfer) pinSearchPaths(ctx context.Context, where string) string {
 		statements = append(statements, fmt.Sprintf("ALTER FUNCTION %s SET search_path = %s;", f.Signature, value))
 	}
 	return strings.Join(statements, " ")
+}
+
+const fixNames = "rename each on the source, in a session with client_encoding = SQL_ASCII"
+
+// namesSQL returns bytes, which the server does not check against the client's encoding.
+const namesSQL = `SELECT convert_to(pg_describe_object(class, id, part), 'SQL_ASCII') FROM (
+	SELECT classid, objid, 0 FROM pg_depend WHERE objid >= 16384 AND deptype IN ('n', 'a')
+	UNION SELECT tableoid, oid, 0 FROM pg_namespace UNION SELECT 'pg_authid'::regclass, oid, 0 FROM pg_roles
+	UNION SELECT 'pg_class'::regclass, attrelid, attnum FROM pg_attribute WHERE attrelid >= 16384 AND attnum > 0 AND NOT attisdropped AND attname ~ '[^ -~]'
+) o (class, id, part) WHERE current_setting('server_encoding') = 'SQL_ASCII' ORDER BY 1`
+
+// explainNames returns an obstacle if err comes from names that are not UTF-8, which a database
+// with the encoding SQL_ASCII allows.
+func explainNames(ctx context.Context, source *pgx.Conn, err error) (Obstacle, bool) {
+	if sqlState(err) != invalidBytes {
+		return Obstacle{}, false
+	}
+	objects, _ := column[[]byte](ctx, source, namesSQL) // the caller's error remains
+	var names []string
+	for _, object := range objects {
+		if !utf8.Valid(object) {
+			names = append(names, strings.ToValidUTF8(string(object), "?"))
+		}
+	}
+	return Obstacle{Problem: "these names are not valid UTF-8: " + shortList(names), Fix: fixNames}, len(names) > 0
 }

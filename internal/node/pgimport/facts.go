@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
@@ -65,22 +64,6 @@ type sourceFacts struct {
 	SuperuserSessions, Prepared                                            []string
 }
 
-// Lists that the cutover checks again. A superuser's import ignores its own sessions.
-const (
-	otherClientsSQL = `pg_stat_activity a JOIN pg_roles r ON r.oid = a.usesysid WHERE a.datname = current_database()
-		AND NOT (a.usename = session_user AND a.application_name = current_setting('application_name'))
-		AND a.pid NOT IN (SELECT active_pid FROM pg_replication_slots JOIN pg_stat_replication w ON w.pid = active_pid)`
-	// harmlessSQL is true for a provider's session, pg_cron's scheduler and the sessions that the user
-	// allows, unless they are writing.
-	harmlessSQL = `(rolsuper AND backend_xid IS NULL AND (rolname ~ '` + providerRoles + `' OR application_name = 'pg_cron scheduler'
-		OR rolname = ANY (coalesce(current_setting('` + allowedSetting + `', true), '{}')::name[])))`
-	allowedSetting       = "holdfast.allowed_superusers"
-	superuserSessionsSQL = `ARRAY(SELECT format('%s (PID %s%s)', rolname, pid, ', ' || nullif(application_name, ''))
-		FROM ` + otherClientsSQL + ` AND rolsuper AND NOT ` + harmlessSQL + ` ORDER BY pid)`
-	preparedSQL      = `ARRAY(SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE database = current_database() ORDER BY 1)`
-	subscriptionsSQL = `SELECT quote_ident(subname) FROM pg_subscription WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())`
-)
-
 const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS version, quote_ident(current_user) AS user, quote_ident(datname) AS database,
 	pg_database_size(d.oid) AS bytes, pg_is_in_recovery() AS standby, pg_has_role(datdba, 'USAGE') AS ownsdatabase, has_database_privilege(d.oid, 'CREATE') AS cancreate,
 	current_setting('wal_level') AS wallevel, current_setting('synchronous_standby_names') AS synchronousnames, current_setting('max_slot_wal_keep_size', true) AS slotcap,
@@ -129,13 +112,10 @@ type targetFacts struct {
 	Extensions                   map[string]string // default versions by name
 }
 
-const (
-	majorSQL       = `current_setting('server_version_num')::int / 10000`
-	targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
+const targetFactsSQL = `SELECT ` + majorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
 	ARRAY(SELECT rolname FROM pg_roles WHERE rolbypassrls AND NOT rolsuper) AS bypassers,
 	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
-)
 
 func gather(ctx context.Context, h *member, src *source, spec Spec, probe prober) (f facts, err error) {
 	f.self = h.Self
@@ -249,29 +229,6 @@ type MemberFacts struct {
 	Revision    int      `json:"revision,omitempty"`
 }
 
-func (r *Runner) probeMembers(ctx context.Context, needs Needs) map[string]MemberFacts {
-	members := map[string]MemberFacts{}
-	var mu sync.Mutex
-	var all sync.WaitGroup
-	for _, name := range r.host.View().DataMembers {
-		all.Go(func() {
-			var m MemberFacts
-			if name == r.host.Self {
-				m = probeMember(ctx, r.local, needs)
-			} else if reply, err := r.host.Ask(ctx, name, Request{Version: formatVersion, Op: OpProbe, Needs: &needs}); err != nil {
-				m.Error = err.Error()
-			} else if m = reply.Member; reply.Failure != nil {
-				m.Error = reply.Failure.Text
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			members[name] = m
-		})
-	}
-	all.Wait()
-	return members
-}
-
 func probeMember(ctx context.Context, h *member, needs Needs) (m MemberFacts) {
 	var err error
 	if m.Missing, err = findMissing(ctx, h, needs); err != nil {
@@ -293,8 +250,6 @@ func probeMember(ctx context.Context, h *member, needs Needs) (m MemberFacts) {
 	}
 	return m
 }
-
-const undefinedFile = "58P01"
 
 // readLibraries returns the libraries of the user's C functions, and those that logins preload.
 func readLibraries(ctx context.Context, source *pgx.Conn, roles []role) ([]string, error) {

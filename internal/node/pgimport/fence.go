@@ -11,12 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// fence holds the source database's settings from before it was closed.
-type fence struct {
-	ConnectionLimit int    `json:"connection_limit"`
-	ReadOnly        string `json:"read_only,omitempty"` // default_transaction_read_only, if the database sets it
-}
-
 func readFence(ctx context.Context, source *pgx.Conn) (fence, error) {
 	return record[fence](ctx, source, `SELECT datconnlimit AS connection_limit, (SELECT split_part(s, '=', 2) FROM pg_db_role_setting, unnest(setconfig) s
 		WHERE setdatabase = d.oid AND setrole = 0 AND s LIKE 'default\_transaction\_read\_only=%') AS read_only FROM pg_database d WHERE datname = current_database()`)
@@ -26,15 +20,6 @@ func readFence(ctx context.Context, source *pgx.Conn) (fence, error) {
 // A limit of 1 does the same while the import's own sessions last.
 func closeStatements(database string, limit int) []string {
 	return fence{ConnectionLimit: limit, ReadOnly: "on"}.reopenStatements(database)
-}
-
-func (f fence) reopenStatements(database string) []string {
-	alter := "ALTER DATABASE " + ident(database)
-	readOnly := alter + " RESET default_transaction_read_only"
-	if f.ReadOnly != "" {
-		readOnly = alter + " SET default_transaction_read_only = " + literal(f.ReadOnly)
-	}
-	return []string{fmt.Sprintf("%s CONNECTION LIMIT %d", alter, f.ConnectionLimit), readOnly}
 }
 
 // alterTimeout bounds closing and reopening the source.
@@ -70,4 +55,29 @@ func drain(ctx context.Context, source *pgx.Conn) error {
 		time.Sleep(2 * time.Millisecond)
 	}
 	return fmt.Errorf("end the source's sessions: %w", err)
+}
+
+func reopenSource(ctx context.Context, s *session) error {
+	st := s.store.state()
+	if st.Fence == nil {
+		return nil
+	}
+	s.setStep("reopening the source")
+	c, err := s.source.connectPastFence(ctx)
+	if err != nil {
+		return fmt.Errorf("the source may still be closed: %w", err)
+	}
+	defer closeConn(c)
+	if err := endOwnSessions(ctx, c, st.name()); err != nil {
+		return err
+	}
+	return alterSource(ctx, c, st.Fence.reopenStatements(s.source.database()))
+}
+
+// undoCutover follows every cutover that did not open the target.
+func undoCutover(ctx context.Context, s *session) error {
+	if err := reopenSource(ctx, s); err != nil {
+		return err
+	}
+	return s.store.update(ctx, func(st *state) { st.Phase, st.Fence = st.waitingPhase(), nil })
 }

@@ -15,11 +15,6 @@ import (
 // rows in other tables. The constraint then fails if those tables are still empty, or hold only the
 // sample of a rehearsal.
 
-// lookupsSQL is true if table c, or the domain of one of its columns, has such a constraint.
-const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constraint k
-	JOIN pg_depend ON classid = k.tableoid AND objid = k.oid AND refclassid = 'pg_proc'::regclass AND refobjid >= 16384
-	LEFT JOIN pg_attribute ON contypid <> 0 AND atttypid = contypid WHERE contype = 'c')`
-
 // copyWave returns the round of the first copy, from 0 to 2, in which t is filled. The tables of
 // extensions come first, and the tables whose constraints may look up rows come last.
 func copyWave(t table) int {

@@ -37,19 +37,6 @@ func syncSequences(ctx context.Context, p pair) error {
 	return nil
 }
 
-// grantsSQL returns statements that give an object exactly the privileges in acl. Each is granted by
-// its grantor, who alone can revoke it, after the grant that gave the grantor the option.
-func grantsSQL(object, owner, acl string) string {
-	return `(ARRAY[format('REVOKE ALL ON %s FROM PUBLIC, %I', ` + object + `, pg_get_userbyid(` + owner + `))] || ARRAY(
-		WITH RECURSIVE item AS (SELECT * FROM aclexplode(nullif(` + acl + `, '{}'))),
-		holder (id, privilege, depth) AS (SELECT ` + owner + `, privilege_type, 0 FROM item
-			UNION SELECT grantee, privilege, depth + 1 FROM holder JOIN item ON grantor = id AND privilege_type = privilege AND is_grantable AND depth < 20)
-		SELECT format(CASE WHEN depth > 0 THEN 'SET ROLE %5$I; GRANT %1$s ON %2$s TO %3$s%4$s; RESET ROLE' ELSE 'GRANT %s ON %s TO %s%s' END, privilege_type, ` + object + `,
-			CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END,
-			pg_get_userbyid(grantor)) COLLATE "C"
-		FROM item, LATERAL (SELECT min(depth) AS depth FROM holder WHERE id = grantor AND privilege = privilege_type) d ORDER BY depth, 1))`
-}
-
 const largeObjectChunk = 4 << 20
 
 // largeObjectsSQL reads every large object. Only a superuser could see which have changed.
@@ -143,51 +130,6 @@ func (o largeObject) copy(ctx context.Context, p pair) error {
 			return err
 		}
 	}
-}
-
-// completeUserMappings copies the options that only a mapping's own role can read, and pg_dump has
-// therefore left out. It returns the mappings of the roles that the import cannot become.
-func completeUserMappings(ctx context.Context, p pair) (unreadable []string, err error) {
-	mappings, err := records[struct {
-		ID           uint32
-		Role, Server string
-	}](ctx, p.source, `SELECT umid::int8 AS id, usename AS role, srvname AS server FROM pg_user_mappings
-		WHERE umoptions IS NULL AND current_setting('is_superuser') = 'off' ORDER BY 2, 3`)
-	if err != nil {
-		return nil, err
-	}
-	for _, m := range mappings {
-		results, err := p.source.PgConn().Exec(ctx, fmt.Sprintf(`SET LOCAL ROLE %s; SELECT string_agg(format('ADD %%I %%L', option_name, option_value), ', ')
-			FROM pg_user_mappings, pg_options_to_table(umoptions) WHERE umid = %d`, ident(m.Role), m.ID)).ReadAll()
-		if p.source.IsClosed() {
-			return nil, err
-		}
-		if err != nil || results[1].Rows[0][0] == nil {
-			unreadable = append(unreadable, m.Role+" on "+m.Server)
-			continue
-		}
-		err = execQuietly(ctx, p.target, "ALTER USER MAPPING FOR "+ident(m.Role)+" SERVER "+ident(m.Server)+" OPTIONS ("+string(results[1].Rows[0][0])+")")
-		if err != nil && !isUndefined(err) { // its server may be left out
-			return nil, fmt.Errorf("copy the user mapping of %s on %s: %w", m.Role, m.Server, err)
-		}
-	}
-	return unreadable, nil
-}
-
-// matviewsSQL lists materialized views after the views that they read.
-const matviewsSQL = `WITH RECURSIVE depth (oid, level, remote) AS (SELECT oid, 0, relkind = 'f' FROM pg_class WHERE relkind IN ('m', 'f')
-	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
-	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
-SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote,
-	bool_or(has_schema_privilege(relowner, n.oid, 'USAGE')) AS visible
-FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
-WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2, 3 ORDER BY max(level), 1`
-
-type matview struct {
-	Name, Owner string
-	Populated   bool
-	Remote      bool // it reads a foreign table
-	Visible     bool // its owner may use its schema
 }
 
 // refreshMatviews recomputes the materialized views, because their rows cannot be written. Each

@@ -15,34 +15,6 @@ import (
 // minSourceMajor is the oldest version that the tests import from.
 const minSourceMajor = 13
 
-// Obstacle is a reason to refuse an import.
-type Obstacle struct {
-	Problem string `json:"problem"`
-	Fix     string `json:"fix"`
-	SQL     string `json:"sql,omitempty"` // the whole fix, if it is one statement for the source database
-}
-
-// Report is the result of a check.
-type Report struct {
-	Source    string     `json:"source"`
-	Database  string     `json:"database"`
-	Bytes     int64      `json:"bytes"`
-	Tables    int        `json:"tables"`
-	Obstacles []Obstacle `json:"obstacles"`
-	Notes     []string   `json:"notes"` // what is carried in another way, or not at all
-}
-
-func (r *Report) refuse(problem, fix string) {
-	r.Obstacles = append(r.Obstacles, Obstacle{Problem: problem, Fix: fix})
-}
-
-// note adds a note about names, if there are any.
-func (r *Report) note(text string, names []string) {
-	if len(names) > 0 {
-		r.Notes = append(r.Notes, text+": "+list(names)+".")
-	}
-}
-
 // judge decides whether an import can start.
 func judge(spec Spec, f facts) Report {
 	r := Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []Obstacle{}, Notes: []string{}}
@@ -339,79 +311,16 @@ func judgeMembers(r *Report, spec Spec, f facts) {
 	r.note("These extensions change to this cluster's default version", updated)
 }
 
-func describeRoles(r *Report, spec Spec, f facts) {
-	var kept, promoted, bypassing, unknown, supers, skipped []string
-	for _, role := range f.roles.roles {
-		if slices.Contains(f.target.Roles, role.Name) {
-			if kept = append(kept, role.Name); !role.WasSuper && slices.Contains(f.target.Superusers, role.Name) {
-				promoted = append(promoted, role.Name)
-			}
-			if !strings.Contains(role.Attributes, " BYPASSRLS") && slices.Contains(f.target.Bypassers, role.Name) {
-				bypassing = append(bypassing, role.Name)
-			}
-			continue
-		}
+// judgeLeftovers recognizes the slots and publications of other imports.
+func judgeLeftovers(r *Report, f facts) {
+	for _, name := range union(f.source.Slots, f.hazards.Publications) {
 		switch {
-		case !role.Login || role.usablePassword():
-		case role.Name == spec.Source.Params["user"] && spec.Source.Password != "":
-			r.Notes = append(r.Notes, "Role "+role.Name+" gets the password that you gave, because its own cannot be copied.")
-		case !f.passwordsReadable || role.Password != "":
-			unknown = append(unknown, role.Name)
-		}
-		if role.Super && role.Held {
-			supers = append(supers, role.Name)
+		case !isImportName(name):
+		case slices.Contains(f.hazards.ActiveSlots, name):
+			r.refuse("another cluster is importing this database through slot "+name, "finish or abort that import first")
+		default:
+			r.refuse("an earlier import has left "+name+" on the source; a slot of that name retains WAL until the disk is full",
+				dropSlotSQL(name)+"; "+dropPublicationSQL(name)+"; in the source database, unless another cluster is still importing it")
 		}
 	}
-	for _, setting := range f.source.Settings {
-		if name, _, _ := strings.Cut(setting, "="); !f.settingNames.accepts(setting) && !slices.Contains(skipped, name) {
-			skipped = append(skipped, name)
-		}
-	}
-	r.note("These roles exist in this cluster, and keep their passwords and attributes", kept)
-	r.note("Their passwords here may not be the source's, so the cutover waits until you set these again, after the start", f.roleSets.doubtfulPasswords(spec, f.passwordsReadable))
-	r.note("These attributes of theirs differ from the source's; change them here with ALTER ROLE if they should not", f.roleSets.changedAttributes())
-	r.note("These roles have BYPASSRLS here, so row-level security will not apply to them", bypassing)
-	r.note("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
-	r.note("The passwords of these roles are unreadable or MD5 hashes; set them here before the cutover", unknown)
-	r.note("These roles become superusers here too", supers)
-	r.Notes = append(r.Notes, f.roles.notes(f.target.Roles)...)
-	r.note("These settings of roles or of the database do not apply here, and are left out", skipped)
-}
-
-// describeUnchecked names the NOT VALID constraints that an old row can meet after the first copy.
-// Replication checks the domain of every column, and a second copy of a table checks every row.
-func describeUnchecked(r *Report, spec Spec, f facts) {
-	names := slices.Clone(f.source.UncheckedDomains)
-	for route, tables := range f.routes {
-		for _, t := range tables {
-			if constraints := f.source.UncheckedTables[t.Name]; constraints != "" && (spec.Offline || route == copiedAtCutover) {
-				names = append(names, constraints+" on "+t.Name)
-			}
-		}
-	}
-	slices.Sort(names)
-	r.note("If old rows violate these NOT VALID constraints, a write to their table can stop replication or the cutover. "+
-		"Correct the rows on the source and run VALIDATE CONSTRAINT, or drop each constraint until after the cutover", names)
-}
-
-func describeRest(r *Report, f facts) {
-	s := f.source
-	if s.LargeObjects > 0 {
-		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))
-	}
-	if !s.ConfigReadable {
-		r.Notes = append(r.Notes, "The source's configuration files are unreadable, so a custom setting in them, such as app.tenant, is carried only if the schema or an extension names it. "+
-			"Repeat any other with ALTER DATABASE ... SET on the source.")
-	}
-	r.note("These materialized views are refreshed at the cutover", s.Matviews)
-	if s.Extensions["pg_cron"] != "" {
-		r.Notes = append(r.Notes, "The jobs of pg_cron stay paused here until the cutover. Those for other databases stay paused after it.")
-	}
-	r.note("Extensions create these tables anew, so their rows are not copied", s.ExtensionTables)
-	r.note("Privileges on these server settings are left out", s.SettingGrants)
-	r.note("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
-	r.note("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
-	r.note("These logical replication slots stay on the source, so their consumers must start again", slices.DeleteFunc(slices.Clone(s.Slots), isImportName))
-	r.note("A cutover cannot stop superusers; without --allow-superuser it is refused while these are connected", s.SuperuserSessions)
-	r.note("These databases of the source are not part of this import", s.OtherDatabases)
 }

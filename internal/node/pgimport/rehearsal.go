@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/nameclash"
 )
@@ -21,8 +22,6 @@ import (
 const (
 	// wholeBytes is the largest database that a rehearsal copies in full.
 	wholeBytes = 100 << 20
-	// sampleBytes is about what it copies of a larger one.
-	sampleBytes = 32 << 20
 	// scratchBytes is the room for the scratch server, with its WAL.
 	scratchBytes = 300 << 20
 	// orphanTime is how long it searches a larger one for rows that violate foreign keys.
@@ -140,23 +139,6 @@ func describeNameClashes(ctx context.Context, r *Report, p pair, major int) erro
 		r.Notes = append(r.Notes, pretty(text)+".")
 	}
 	return err
-}
-
-// tryComparison runs the cutover's query of each table on both sides, for one row.
-func tryComparison(ctx context.Context, p pair) error {
-	tables, err := listTables(ctx, p.source, "")
-	if err != nil {
-		return err
-	}
-	for _, t := range tables {
-		for _, c := range []*pgx.Conn{p.source, p.target} {
-			_, err := checksumOf(ctx, t, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
-			if err != nil && sqlState(err) != undefinedTable { // it was created or dropped during the rehearsal
-				return err
-			}
-		}
-	}
-	return nil
 }
 
 // createRoles leaves the passwords out of the scratch server.
@@ -284,4 +266,27 @@ func findOrphans(ctx context.Context, r *Report, source *pgx.Conn) error {
 		r.Notes = append(r.Notes, "There was no time to check the rows of these foreign keys, and a violation would end the import: "+shortList(unchecked)+".")
 	}
 	return nil
+}
+
+// describeCollations names the collations whose library differs between the two sides.
+func describeCollations(ctx context.Context, r *Report, p pair) error {
+	source, err := collation.Referenced(ctx, p.source)
+	if err != nil {
+		return fmt.Errorf("list the source's collations: %w", err)
+	}
+	target, err := collation.Referenced(ctx, p.target)
+	var changed []string
+	for _, to := range target {
+		i := slices.IndexFunc(source, func(u collation.Use) bool { return pretty(u.Name) == pretty(to.Name) })
+		if i < 0 || source[i].Actual == to.Actual {
+			continue
+		}
+		name := to.Name
+		if to.OID == collation.DefaultOID {
+			name = "the database's default"
+		}
+		changed = append(changed, fmt.Sprintf("%s (%s %s to %s)", name, to.Provider, cmp.Or(source[i].Actual, "unknown"), cmp.Or(to.Actual, "unknown")))
+	}
+	r.note("These collations have another version here. Indexes are built anew, but some text may sort, compare or change case differently", changed)
+	return err
 }

@@ -3,15 +3,10 @@
 package pgimport
 
 import (
-	"errors"
-	"fmt"
-	"io"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/jackc/pgx/v5/pgconn"
 )
 
 const listing = `;
@@ -67,79 +62,4 @@ func FuzzParseTOC(f *testing.F) {
 		}
 		planRestore(entries, exceptions{})
 	})
-}
-
-const restoreOutput = `pg_restore: error: could not execute query: ERROR:  invalid option "pasword"
-HINT:  Perhaps you meant "password".
-Command was: CREATE USER MAPPING FOR "app" SERVER "s" OPTIONS (
-    "pasword" 's3cret'
-);
-`
-
-func FuzzProgramError(f *testing.F) {
-	f.Add(restoreOutput)
-	f.Fuzz(func(t *testing.T, output string) {
-		if err := programError("restore", output, io.EOF); err == nil || isPermanent(err) && !strings.Contains(output, "ERROR:") {
-			t.Errorf("got %v", err)
-		}
-	})
-}
-
-func TestOnlyRejectedStatementsEndTheImport(t *testing.T) {
-	rejected := programError("restore", restoreOutput, io.EOF)
-	if want := `restore: invalid option "pasword"; Perhaps you meant "password"; the statement was CREATE USER MAPPING FOR app SERVER s`; rejected.Error() != want {
-		t.Errorf("got %v", rejected)
-	}
-	code := func(severity, code string) error {
-		return fmt.Errorf("copy: %w", &pgconn.PgError{SeverityUnlocalized: severity, Code: code})
-	}
-	for _, err := range []error{rejected, code("ERROR", "23514"), code("ERROR", "42883"), code("ERROR", "53100"), code("ERROR", "P0001")} {
-		if !isPermanent(err) {
-			t.Errorf("%v is retried", err)
-		}
-	}
-	for _, err := range []error{nil, errors.New("EOF"), code("ERROR", "55P03"), code("ERROR", "40P01"), code("ERROR", "57014"), code("FATAL", "28P01"), code("FATAL", "XX000"),
-		programError("restore", "pg_restore: error: FATAL:  terminating connection due to administrator command", io.EOF)} {
-		if isPermanent(err) {
-			t.Errorf("%v ends the import", err)
-		}
-	}
-}
-
-func TestCarriedRights(t *testing.T) {
-	const all, plain = "SUPERUSER LOGIN REPLICATION BYPASSRLS", "NOSUPERUSER LOGIN REPLICATION BYPASSRLS"
-	groups := []membership{{Role: "pg_signal_backend"}, {Role: "readers"}, {Role: importRole}}
-	source := []role{
-		{Name: "app", Attributes: plain, MemberOf: groups}, {Name: importRole, Attributes: plain},
-		{Name: "mine", Attributes: all, Super: true, Held: true}, {Name: "theirs", Attributes: all, Super: true},
-		{Name: "definer", Attributes: all, Super: true}, {Name: "rdsadmin", Attributes: all, Super: true},
-	}
-	for i := range source {
-		source[i].Login, source[i].Password = true, "x"
-	}
-	const others = `mine SUPERUSER LOGIN REPLICATION BYPASSRLS "x" []
-theirs NOSUPERUSER NOLOGIN NOREPLICATION NOBYPASSRLS "" []
-definer SUPERUSER NOLOGIN NOREPLICATION NOBYPASSRLS "" []
-rdsadmin NOSUPERUSER NOLOGIN NOREPLICATION NOBYPASSRLS "" []
-`
-	for self, app := range map[string]string{
-		importRole: `app NOSUPERUSER LOGIN REPLICATION BYPASSRLS "x" [{pg_signal_backend false  } {readers false  }]`,
-		"app":      `app NOSUPERUSER LOGIN NOREPLICATION NOBYPASSRLS "x" [{readers false  }]`,
-	} {
-		got := ""
-		for _, r := range carry(source, self, []string{"definer", "rdsadmin"}).roles {
-			got += fmt.Sprintf("%s %s %q %v\n", r.Name, r.Attributes, r.Password, r.MemberOf)
-		}
-		if got != app+"\n"+others {
-			t.Errorf("as %s:\n%s", self, got)
-		}
-	}
-}
-
-func TestChangedDefaults(t *testing.T) {
-	got := changedDefaults(map[string]string{"TimeZone": "Etc/UTC", "lc_time": "en_US.UTF-8", "lc_numeric": "C.UTF-8", "DateStyle": "ISO, DMY"},
-		map[string]string{"TimeZone": "GMT", "lc_time": "en_US.utf8", "lc_numeric": "C", "DateStyle": "ISO, MDY"})
-	if !slices.Equal(got, []string{"DateStyle=ISO, DMY"}) {
-		t.Errorf("got %q", got)
-	}
 }

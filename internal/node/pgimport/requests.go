@@ -199,21 +199,6 @@ func (r *Runner) abort(ctx context.Context, force bool) error {
 	return r.rewrite(ctx, func(st state) (state, error) { return st.aborted(force) })
 }
 
-// aborted returns the state after an abort. It never leads to dropping a database that was opened.
-func (s state) aborted(force bool) (state, error) {
-	switch {
-	case s.Phase == PhaseCleanup && force:
-		s.Forced = true
-	case s.Phase.Opened():
-		return s, refuse("the cutover is done and database %s may have new writes, so nothing was changed; `holdfast import status` shows how to go back", s.Database)
-	case s.Phase.Active():
-		s.Phase, s.Forced, s.Failure = PhaseAborting, s.Forced || force, ""
-	case s.Phase == PhaseFailed:
-		s.Phase, s.Failure = PhaseAborted, ""
-	}
-	return s, nil
-}
-
 // job is a request that the session runs in the background.
 type job struct {
 	Request

@@ -3,7 +3,6 @@
 package pgimport
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -11,8 +10,6 @@ import (
 	"unicode"
 
 	"github.com/jackc/pgx/v5"
-
-	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
 // role is a role as its server describes it.
@@ -145,55 +142,6 @@ func roleStatements(ctx context.Context, target *pgx.Conn, want []role, owned []
 	known, err := readSettingNames(ctx, target)
 	statements, created = planRoles(sets, known)
 	return statements, created, err
-}
-
-// tryRoleStatements finds a rejected statement without harm to the store's connection.
-func tryRoleStatements(ctx context.Context, target *pgx.Conn, statements []string) error {
-	if len(statements) == 0 {
-		return nil
-	}
-	err := execAll(ctx, target, "BEGIN; "+strings.Join(statements, ";\n"))
-	rollbackErr := execAll(ctx, target, "ROLLBACK")
-	return cmp.Or(rejection("copy the roles", err), rollbackErr)
-}
-
-// syncRoles creates roles in the transaction that records them, so an abort finds them all.
-func syncRoles(ctx context.Context, s *session, p pair) error {
-	st := s.store.state()
-	c, readable, err := readCarriedRoles(ctx, p.source)
-	if err != nil {
-		return err
-	}
-	source := c.roles
-	statements, created, err := roleStatements(ctx, p.target, source, st.Roles)
-	if err != nil {
-		return err
-	}
-	if err := tryRoleStatements(ctx, p.target, statements); err != nil {
-		return err
-	}
-	user := st.Source.Params["user"]
-	unknown := slices.ContainsFunc(source, func(r role) bool { return r.Name == user && r.Login && !r.usablePassword() })
-	if unknown && st.Source.Password != "" && slices.Contains(created, user) {
-		verifier, err := postgres.SCRAMVerifier(st.Source.Password, "")
-		if err != nil {
-			return err
-		}
-		statements = append(statements, "ALTER ROLE "+ident(user)+" PASSWORD "+literal(verifier))
-	}
-	var logins []string
-	for _, r := range source {
-		if r.Login && (!readable || r.Password != "") {
-			logins = append(logins, r.Name)
-		}
-	}
-	if len(statements) == 0 && slices.Equal(logins, st.Logins) {
-		return nil
-	}
-	if err := s.store.update(ctx, func(st *state) { st.Roles, st.Logins = slices.Concat(st.Roles, created), logins }, statements...); err != nil {
-		return fmt.Errorf("copy the roles: %w", err)
-	}
-	return nil
 }
 
 // dropRoles undoes syncRoles. It returns the roles that something else in the cluster has come to

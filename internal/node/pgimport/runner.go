@@ -5,8 +5,6 @@ package pgimport
 import (
 	"context"
 	"crypto/rand"
-	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -193,86 +191,4 @@ func (r *Runner) recovered() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = nil
-}
-
-// session is what every step works with. It lasts for one attempt at one phase, and its fields do not change.
-type session struct {
-	host   *member
-	store  *store
-	source *source // nil if no import is active
-	log    *slog.Logger
-
-	setStep   func(step string) // shows in the status what the import is doing
-	recovered func()            // clears the previous session's error from the status
-}
-
-// attempt is a session, with the steps that keep state while it lasts.
-type attempt struct {
-	runner  *Runner
-	session *session
-
-	preparer *preparer
-	cutover  *switcher
-	monitor  *monitor
-	verified verification
-}
-
-func newAttempt(r *Runner, s *session) *attempt {
-	a := &attempt{runner: r, session: s, preparer: newPreparer(s)}
-	a.cutover = newSwitcher(s, a.preparer)
-	a.monitor = newMonitor(s, a.cutover.findBlockers)
-	return a
-}
-
-// startOver is an error after which the copy must be made again.
-type startOver struct{ reason string }
-
-func (e *startOver) Error() string { return e.reason }
-
-// giveUp is an error that another attempt would repeat. It ends the import.
-type giveUp struct{ reason string }
-
-func (e *giveUp) Error() string { return e.reason }
-
-// maxFailures keeps an import that cannot succeed from dumping the source again and again.
-const maxFailures = 3
-
-func (a *attempt) run(ctx context.Context) (err error) {
-	s := a.session
-	switch st := s.store.state(); {
-	case !st.Phase.Active():
-		return nil
-	case st.Phase == PhaseAborting:
-		return tearDown(ctx, s)
-	case st.Phase == PhaseCleanup:
-		return cleanUp(ctx, s)
-	case st.Cluster != s.host.Cluster:
-		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), unsubscribe(ctx, s))
-	case st.Phase == PhaseCutover:
-		return undoCutover(ctx, s)
-	case st.Phase == PhaseCopying:
-		err = a.copy(ctx)
-		if e, ok := errors.AsType[*giveUp](err); ok {
-			return s.store.update(ctx, func(st *state) { st.Phase, st.Failure = PhaseAborting, e.reason })
-		}
-	default:
-		err = a.awaitCutover(ctx)
-	}
-	if e, ok := errors.AsType[*startOver](err); ok {
-		if err := s.store.update(ctx, func(st *state) { st.startOver(e.reason) }); err != nil {
-			return err
-		}
-		return e
-	}
-	return err
-}
-
-func (s *state) startOver(reason string) {
-	if s.Phase == PhaseCutover || s.Phase.Opened() { // the source must be reopened first, or is no longer needed
-		return
-	}
-	s.Phase, s.Restarted, s.Baseline, s.Mismatch, s.Subscribed = PhaseCopying, reason, nil, nil, false
-	if s.Failures++; s.Failures >= maxFailures {
-		s.Phase, s.Failure = PhaseAborting, fmt.Sprintf("gave up after %d attempts: %s", s.Failures, reason)
-	}
 }

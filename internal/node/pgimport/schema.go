@@ -3,15 +3,13 @@
 package pgimport
 
 import (
-	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
-	"maps"
+	"regexp"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
-	"golang.org/x/sync/errgroup"
 )
 
 //go:embed schema.sql
@@ -71,22 +69,6 @@ func (b baseline) missing() (names []string) {
 	return names
 }
 
-// rightsNotes names the objects whose owner or privileges differ, which no way of printing explains.
-func rightsNotes(ctx context.Context, b baseline, p pair, publication string) ([]string, error) {
-	if len(b) == 0 {
-		return nil, nil
-	}
-	source, sourceErr := readHashes(ctx, p.source, publication, true)
-	target, targetErr := readHashes(ctx, p.target, publication, true)
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(b)), func(name string) bool {
-		return source[name] == 0 || target[name] == 0 || source[name] == target[name]
-	})
-	if err := cmp.Or(sourceErr, targetErr); err != nil || len(names) == 0 {
-		return nil, err
-	}
-	return []string{"These objects have another owner or other privileges than on the source, so compare them in psql: " + list(names) + "."}, nil
-}
-
 func (b baseline) differing(source, target schema) (names []string) {
 	for _, side := range []schema{source, target} {
 		for name := range side {
@@ -115,23 +97,37 @@ func (b baseline) differences(source, target schema) []string {
 	return names
 }
 
-func compareSchemas(ctx context.Context, p pair, st state) ([]string, error) {
-	var source, target schema
-	var both errgroup.Group
-	both.Go(func() (err error) {
-		source, err = readSchema(ctx, p.source, st.name())
-		return err
-	})
-	both.Go(func() (err error) {
-		target, err = readSchema(ctx, p.target, st.name())
-		return err
-	})
-	if err := both.Wait(); err != nil {
-		return nil, err
-	}
-	return st.Baseline.differences(source, target), nil
+func missingNote(objects []string) string {
+	return "The copy lacks these objects of the source: " + list(objects) + "."
 }
 
-func schemaBlocker(differences []string) string {
-	return "the schemas differ: " + shortList(differences) + ". Make the same change on the target as user holdfast, undo it, or abort and start again"
+// database is what CREATE DATABASE needs.
+type database struct {
+	Owner, Encoding, Collate, CType string
+	Provider, Locale, Rules         string // of PostgreSQL 15 and later
+}
+
+const databaseSQL = `SELECT pg_get_userbyid(datdba) AS owner, pg_encoding_to_char(encoding) AS encoding, datcollate AS collate, datctype AS ctype,
+	j ->> 'datlocprovider' AS provider, coalesce(j ->> 'datlocale', j ->> 'daticulocale') AS locale, j ->> 'daticurules' AS rules
+FROM pg_database d, to_json(d) j WHERE datname = current_database()`
+
+// providerRoles matches the roles with which managed services run a server.
+const providerRoles = `^(rds(admin|repladmin|topmgr|proxyadmin)|azuresu|azure_superuser|cloudsql(admin|agent|replica|importexport|observability)|cloud_admin|supabase_.*)$`
+
+var isProviderRole = regexp.MustCompile(providerRoles).MatchString
+
+const superuserObjectsSQL = `(SELECT tableoid, oid, evtowner, 'event trigger ' || quote_ident(evtname) FROM pg_event_trigger
+	UNION ALL SELECT tableoid, oid, fdwowner, 'foreign-data wrapper ' || quote_ident(fdwname) FROM pg_foreign_data_wrapper) o (classid, objid, owner, name)`
+
+// grantsSQL returns statements that give an object exactly the privileges in acl. Each is granted by
+// its grantor, who alone can revoke it, after the grant that gave the grantor the option.
+func grantsSQL(object, owner, acl string) string {
+	return `(ARRAY[format('REVOKE ALL ON %s FROM PUBLIC, %I', ` + object + `, pg_get_userbyid(` + owner + `))] || ARRAY(
+		WITH RECURSIVE item AS (SELECT * FROM aclexplode(nullif(` + acl + `, '{}'))),
+		holder (id, privilege, depth) AS (SELECT ` + owner + `, privilege_type, 0 FROM item
+			UNION SELECT grantee, privilege, depth + 1 FROM holder JOIN item ON grantor = id AND privilege_type = privilege AND is_grantable AND depth < 20)
+		SELECT format(CASE WHEN depth > 0 THEN 'SET ROLE %5$I; GRANT %1$s ON %2$s TO %3$s%4$s; RESET ROLE' ELSE 'GRANT %s ON %s TO %s%s' END, privilege_type, ` + object + `,
+			CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END,
+			pg_get_userbyid(grantor)) COLLATE "C"
+		FROM item, LATERAL (SELECT min(depth) AS depth FROM holder WHERE id = grantor AND privilege = privilege_type) d ORDER BY depth, 1))`
 }

@@ -4,6 +4,7 @@ package pgimport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
@@ -106,7 +108,63 @@ func closeConn(c *pgx.Conn) {
 	_ = c.Close(ctx)
 }
 
-// backoff is the delay before the next attempt: 1 s, doubling to 30 s.
-func backoff(failures int) time.Duration {
-	return min(time.Second<<min(max(failures-1, 0), 5), 30*time.Second)
+// majorSQL is the server's major version.
+const majorSQL = `current_setting('server_version_num')::int / 10000`
+
+var repeatableRead = pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
+
+const beginSnapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+
+func useSnapshot(ctx context.Context, c *pgx.Conn, name string) error {
+	return execAll(ctx, c, beginSnapshotSQL+"; SET TRANSACTION SNAPSHOT "+literal(name))
+}
+
+// SQLSTATE codes.
+const (
+	invalidBytes          = "22021"
+	insufficientPrivilege = "42501"
+	undefinedTable        = "42P01"
+	tooManyConnections    = "53300"
+	undefinedFile         = "58P01"
+	internalError         = "XX000" // Neon's proxy gives every failed login this code
+)
+
+func sqlState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code
+	}
+	return ""
+}
+
+func refusedByServer(err error) bool { return sqlState(err) != "" }
+
+// isUndefined reports whether a statement named an object that does not exist.
+func isUndefined(err error) bool {
+	return slices.Contains([]string{undefinedTable, "42883", "42704", "42703", "3F000"}, sqlState(err))
+}
+
+// hasClass reports whether err has an SQLSTATE that begins with one of the prefixes.
+func hasClass(err error, prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(sqlState(err), p) })
+}
+
+// describeError adds a server's details, which name the row or the function.
+func describeError(err error) string {
+	text := err.Error()
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		for _, more := range []string{e.Detail, e.Hint, e.Where} {
+			if more != "" {
+				text += "; " + shorten(strings.TrimSuffix(more, "."))
+			}
+		}
+	}
+	return text
+}
+
+func shorten(text string) string {
+	const most = 300
+	if runes := []rune(strings.Join(strings.Fields(text), " ")); len(runes) > most {
+		return string(runes[:most]) + "…"
+	}
+	return strings.Join(strings.Fields(text), " ")
 }

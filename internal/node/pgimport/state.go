@@ -7,19 +7,12 @@
 package pgimport
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"strings"
-	"sync/atomic"
+	"regexp"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // Phase is the stored position of an import. Scripts rely on these names.
@@ -119,143 +112,77 @@ func (s *state) finish(phase Phase) {
 	s.Phase, s.Source.Password, s.Source.Files, s.Baseline = phase, "", nil, nil
 }
 
-// Row security without a policy hides the password from pg_read_all_data.
-const createStateSQL = `CREATE SCHEMA holdfast_import;
-CREATE TABLE holdfast_import.state (document text NOT NULL, durable_lsn pg_lsn NOT NULL);
-ALTER TABLE holdfast_import.state ENABLE ROW LEVEL SECURITY;
-INSERT INTO holdfast_import.state VALUES ('{"version": 1, "phase": "none"}', '0/0')`
+// revision counts the additions to formatVersion that older agents would silently ignore.
+const revision = 1
 
-// store is the only connection that writes the state. It never reconnects: a write that succeeds
-// proves that Postgres has not crashed since the store was opened.
-type store struct {
-	turn      chan struct{} // a lock that a context can give up on
-	conn      *pgx.Conn
-	exists    bool
-	cancelled bool // a synchronous wait ended with a warning
-	current   atomic.Pointer[state]
-	durable   atomic.Uint64 // see relay.Flow.Durable
+// open enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
+func (s *state) open(activeJobs, idleJobs []int64) {
+	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, activeJobs, idleJobs, time.Now().UTC().Truncate(time.Second)
+	if missing := s.Baseline.missing(); len(missing) > 0 {
+		s.Notes = union(s.Notes, []string{missingNote(missing)})
+	}
+	s.Baseline = nil
 }
 
-func openStore(ctx context.Context, h *member) (_ *store, err error) {
-	st := &store{turn: make(chan struct{}, 1)}
-	st.current.Store(&state{Version: formatVersion, Phase: PhaseNone})
-	st.conn, err = h.connect(ctx, "postgres", func(_ *pgconn.PgConn, n *pgconn.Notice) {
-		st.cancelled = st.cancelled || n.Routine == "SyncRepWaitForLSN"
-	})
-	if err != nil {
-		return nil, err
+// aborted returns the state after an abort. It never leads to dropping a database that was opened.
+func (s state) aborted(force bool) (state, error) {
+	switch {
+	case s.Phase == PhaseCleanup && force:
+		s.Forced = true
+	case s.Phase.Opened():
+		return s, refuse("the cutover is done and database %s may have new writes, so nothing was changed; `holdfast import status` shows how to go back", s.Database)
+	case s.Phase.Active():
+		s.Phase, s.Forced, s.Failure = PhaseAborting, s.Forced || force, ""
+	case s.Phase == PhaseFailed:
+		s.Phase, s.Failure = PhaseAborted, ""
 	}
-	if err := st.load(ctx); err != nil {
-		closeConn(st.conn)
-		return nil, fmt.Errorf("read the import's state: %w", err)
-	}
-	return st, nil
+	return s, nil
 }
 
-func (st *store) load(ctx context.Context) error {
-	trusted, err := column[bool](ctx, st.conn, `SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'holdfast_import'`)
-	if err != nil || len(trusted) == 0 {
-		return err
+// maxFailures keeps an import that cannot succeed from dumping the source again and again.
+const maxFailures = 3
+
+func (s *state) startOver(reason string) {
+	if s.Phase == PhaseCutover || s.Phase.Opened() { // the source must be reopened first, or is no longer needed
+		return
 	}
-	if !trusted[0] {
-		return errors.New("schema holdfast_import in database postgres does not belong to a superuser: drop it")
+	s.Phase, s.Restarted, s.Baseline, s.Mismatch, s.Subscribed = PhaseCopying, reason, nil, nil, false
+	if s.Failures++; s.Failures >= maxFailures {
+		s.Phase, s.Failure = PhaseAborting, fmt.Sprintf("gave up after %d attempts: %s", s.Failures, reason)
 	}
-	var document, durable string
-	if err := st.conn.QueryRow(ctx, "SELECT document, durable_lsn::text FROM holdfast_import.state").Scan(&document, &durable); err != nil {
-		return err
-	}
-	s, err := decodeState([]byte(document))
-	if err != nil {
-		return err
-	}
-	lsn, err := wal.ParseLSN(durable)
-	st.exists = true
-	st.current.Store(&s)
-	st.durable.Store(uint64(lsn))
-	return err
 }
+
+// startOver is an error after which the copy must be made again.
+type startOver struct{ reason string }
+
+func (e *startOver) Error() string { return e.reason }
+
+// giveUp is an error that another attempt would repeat. It ends the import.
+type giveUp struct{ reason string }
+
+func (e *giveUp) Error() string { return e.reason }
+
+// fence holds the source database's settings from before it was closed.
+type fence struct {
+	ConnectionLimit int    `json:"connection_limit"`
+	ReadOnly        string `json:"read_only,omitempty"` // default_transaction_read_only, if the database sets it
+}
+
+func (f fence) reopenStatements(database string) []string {
+	alter := "ALTER DATABASE " + ident(database)
+	readOnly := alter + " RESET default_transaction_read_only"
+	if f.ReadOnly != "" {
+		readOnly = alter + " SET default_transaction_read_only = " + literal(f.ReadOnly)
+	}
+	return []string{fmt.Sprintf("%s CONNECTION LIMIT %d", alter, f.ConnectionLimit), readOnly}
+}
+
+// isImportName matches what state.name returns.
+var isImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
 
 func decodeState(document []byte) (s state, err error) {
 	if err = json.Unmarshal(document, &s); err == nil && s.Version != formatVersion {
 		err = fmt.Errorf("it has format %d: upgrade holdfast on this node", s.Version)
 	}
 	return s, err
-}
-
-func (st *store) state() state { return *st.current.Load() }
-
-func (st *store) durableLSN() wal.LSN { return wal.LSN(st.durable.Load()) }
-
-// errStore marks a failed write. Its outcome is unknown, and the store is closed.
-var errStore = errors.New("cannot save the import's state")
-
-// commit runs work in a transaction and waits for the synchronous standbys.
-func (st *store) commit(ctx context.Context, work func() error, committed func()) error {
-	select {
-	case st.turn <- struct{}{}:
-		defer func() { <-st.turn }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	err := pgx.BeginFunc(ctx, st.conn, func(pgx.Tx) error { return work() })
-	if err == nil && st.cancelled {
-		err = errors.New("no standby confirmed the commit")
-	}
-	if err != nil {
-		closeConn(st.conn)
-		return fmt.Errorf("%w: %w", errStore, err)
-	}
-	committed()
-	return nil
-}
-
-// update changes the state and runs statements in the same transaction.
-func (st *store) update(ctx context.Context, change func(*state), statements ...string) error {
-	var next state
-	return st.commit(ctx, func() error {
-		next = st.state()
-		change(&next)
-		document, err := json.Marshal(next)
-		if err != nil {
-			return err
-		}
-		if !st.exists {
-			statements = append(statements, createStateSQL)
-		}
-		// With quoting on, Postgres would store a search_path in another spelling than the source's.
-		if err := execAll(ctx, st.conn, strings.Join(append([]string{"SET LOCAL quote_all_identifiers = off"}, statements...), ";\n")); err != nil {
-			return err
-		}
-		_, err = st.conn.Exec(ctx, "UPDATE holdfast_import.state SET document = $1", string(document))
-		return err
-	}, func() {
-		st.exists = true
-		st.current.Store(&next)
-	})
-}
-
-// setDurable stores a source position. Its commit also makes all earlier commits durable.
-func (st *store) setDurable(ctx context.Context, lsn wal.LSN) error {
-	return st.commit(ctx, func() error {
-		return execAll(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = "+literal(lsn.String()))
-	}, func() { st.durable.Store(uint64(lsn)) })
-}
-
-// claim must precede any action on the state that was read. It waits for an earlier store's last
-// commit, and proves that this server is the primary and that the state is durable.
-func (st *store) claim(ctx context.Context) error {
-	if !st.exists {
-		return nil
-	}
-	return st.commit(ctx, func() error {
-		if err := execAll(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = durable_lsn"); err != nil {
-			return err
-		}
-		return st.load(ctx)
-	}, func() {})
-}
-
-// ping notices a restart of Postgres without writing.
-func (st *store) ping(ctx context.Context) error {
-	return st.commit(ctx, func() error { return nil }, func() {})
 }

@@ -155,10 +155,6 @@ func describe(st state, a activity) Status {
 	return s
 }
 
-func missingNote(objects []string) string {
-	return "The copy lacks these objects of the source: " + list(objects) + "."
-}
-
 func blockers(st state, a activity, failing bool) (reasons []string) {
 	switch {
 	case failing:

@@ -18,42 +18,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/prometheus/procfs"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// awaitCutover keeps the copy current and runs jobs until the phase changes.
-func (a *attempt) awaitCutover(ctx context.Context) error {
-	s := a.session
-	if err := placeDatabase(ctx, s); err != nil {
-		return err
-	}
-	var background sync.WaitGroup
-	defer background.Wait()
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	st := s.store.state()
-	rel, err := startFollowing(ctx, s, &background, end)
-	if err != nil {
-		return err
-	}
-	defer a.monitor.watch(ctx, rel)()
-	s.setStep("")
-	s.recovered()
-	for s.store.state().Phase == st.Phase {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case j := <-a.runner.jobs:
-			a.runJob(ctx, j)
-		}
-	}
-	return nil
-}
 
 // startFollowing starts the relay and the subscription. Its goroutines join background and run until ctx ends.
 // They call end if the slot or the state's connection is lost. An offline import has no relay, and only watches that connection.
@@ -120,21 +90,6 @@ func listen(ctx context.Context, s *session) (*net.UnixListener, error) {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
-}
-
-// isBackend reports whether a process belongs to this member's Postgres. A backup that is restored
-// on this host has the same subscription and user, and would take changes that the target needs.
-func (h *member) isBackend(pid int) bool {
-	pidFile, err := os.ReadFile(filepath.Join(h.DataDir, "postmaster.pid"))
-	if err != nil {
-		return false
-	}
-	process, err := procfs.NewProc(pid)
-	if err != nil {
-		return false
-	}
-	stat, err := process.Stat()
-	return err == nil && strings.HasPrefix(string(pidFile), strconv.Itoa(stat.PPID)+"\n")
 }
 
 // subscribe points the subscription at this member's relay, and creates it if it is missing.
@@ -271,4 +226,17 @@ func lastError(log string, pid int) (text string) {
 		}
 	}
 	return text
+}
+
+// catchUpTimeout bounds the wait for replication while the source takes writes.
+const catchUpTimeout = time.Minute
+
+// catchUp waits until the target has every transaction that the source has committed so far.
+func catchUp(ctx context.Context, source *pgx.Conn, rel *relay.Relay) error {
+	// The commit flushes earlier asynchronous commits, and gives an idle source something to send.
+	lsn, err := queryLSN(ctx, source, "pg_logical_emit_message(true, 'holdfast', ''::text)")
+	if err != nil {
+		return err
+	}
+	return rel.Await(ctx, lsn)
 }

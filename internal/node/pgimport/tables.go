@@ -3,16 +3,12 @@
 package pgimport
 
 import (
-	"bufio"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"golang.org/x/sync/errgroup"
 )
 
 // Fragments of catalog queries. They expect pg_class as c and pg_namespace as n.
@@ -153,25 +149,6 @@ func tableNames(tables []table) (names []string) {
 	return names
 }
 
-// splitTables separates the tables that the subscription keeps current from all others.
-func splitTables(ctx context.Context, p pair, name string) (streamed, others []table, err error) {
-	tables, err := listTables(ctx, p.source, name)
-	if err != nil {
-		return nil, nil, err
-	}
-	subscribed, err := column[string](ctx, p.target, `SELECT `+relationNameSQL+` FROM `+userRelationsSQL+` JOIN pg_subscription_rel ON srrelid = c.oid
-		JOIN pg_subscription s ON s.oid = srsubid WHERE subname = $1 AND srsubstate = 'r'`, name)
-	slices.Sort(subscribed)
-	for _, t := range tables {
-		if _, found := slices.BinarySearch(subscribed, t.Name); found && t.Published {
-			streamed = append(streamed, t)
-		} else {
-			others = append(others, t)
-		}
-	}
-	return streamed, others, err
-}
-
 // preludeSQL must precede a query of the table, in the same transaction. The planner inlines the
 // functions of its indexes, and those of some extensions, such as earthdistance 1.1, need their schema
 // in the search_path. The session caches the result, so the query itself keeps the fixed search_path.
@@ -183,140 +160,34 @@ func (t table) preludeSQL() string {
 		SELECT FROM ONLY ` + t.Name + ` LIMIT 0; SET LOCAL search_path = pg_catalog, pg_temp; `
 }
 
-// checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
-func checksum(ctx context.Context, t table, c *pgx.Conn, columns []string) (string, error) {
-	return checksumOf(ctx, t, c, columns, "ONLY "+t.Name+" "+t.Filter)
-}
+// lookupsSQL is true if table c, or the domain of one of its columns, has such a constraint.
+const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constraint k
+	JOIN pg_depend ON classid = k.tableoid AND objid = k.oid AND refclassid = 'pg_proc'::regclass AND refobjid >= 16384
+	LEFT JOIN pg_attribute ON contypid <> 0 AND atttypid = contypid WHERE contype = 'c')`
 
-func checksumOf(ctx context.Context, t table, c *pgx.Conn, columns []string, rows string) (string, error) {
-	result, err := c.PgConn().Exec(ctx, t.preludeSQL()+`SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
-		`)::text COLLATE "C", 0)), 0) FROM `+rows).ReadAll()
-	if err != nil {
-		return "", fmt.Errorf("read table %s: %w", pretty(t.Name), err)
-	}
-	return string(result[len(result)-1].Rows[0][0]), nil
-}
-
-// checksums reads both sides at the same time.
-func checksums(ctx context.Context, t table, p pair) (sourceSum, targetSum string, err error) {
-	var both errgroup.Group
-	both.Go(func() (err error) {
-		sourceSum, err = checksum(ctx, t, p.source, t.pauseCronJobs(t.Columns))
-		return err
-	})
-	both.Go(func() (err error) {
-		targetSum, err = checksum(ctx, t, p.target, t.Columns)
-		return err
-	})
-	err = both.Wait()
-	return sourceSum, targetSum, err
-}
-
-var repeatableRead = pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
-
-// syncTable replaces the target's rows with the source's if they differ, and checks the result.
-func syncTable(ctx context.Context, t table, p pair) error {
-	return pgx.BeginTxFunc(ctx, p.source, repeatableRead, func(pgx.Tx) error {
-		want, got, err := checksums(ctx, t, p)
-		if err != nil || want == got {
-			return err
-		}
-		return quietly(ctx, p.target, t.Name, func() error {
-			if err := replaceRows(ctx, t, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", 0); err != nil {
-				return err
-			}
-			if err := execAll(ctx, p.target, sessionSettings.SQL()); err != nil {
-				return err
-			}
-			if got, err = checksum(ctx, t, p.target, t.Columns); err == nil && got != want {
-				err = mismatch([]string{t.Name})
-			}
-			return err
-		})
-	})
-}
-
-// fillTable copies a table that was just created. It takes all rows if limit is 0.
-func fillTable(ctx context.Context, t table, p pair, limit int) error {
-	if t.Extension { // its script may have added rows and triggers
-		return quietly(ctx, p.target, t.Name, func() error { return replaceRows(ctx, t, p, "DELETE FROM ONLY "+t.Name+" "+t.Filter, "", limit) })
-	}
-	// Frozen rows spare the new database a vacuum that rewrites every page.
-	return pgx.BeginFunc(ctx, p.target, func(pgx.Tx) error { return replaceRows(ctx, t, p, "TRUNCATE ONLY "+t.Name, ", FREEZE", limit) })
-}
-
-// sampleRows estimates how many rows fit in the given space.
-func sampleRows(t table, bytes int64) int {
-	const pageSize, unknown, most = 8192, 100, 1000
-	if t.Pages <= 0 || t.Rows <= 0 {
-		return unknown
-	}
-	return int(min(max(t.Rows*float64(bytes)/float64(t.Pages*pageSize), 1), most))
-}
-
-// replaceRows empties the target's table with a statement, and streams the source's rows into it. The
-// target must be in a transaction, for the rest of which it has the database's own settings.
-func replaceRows(ctx context.Context, t table, p pair, empty, moreOptions string, limit int) error {
-	if err := execAll(ctx, p.target, empty+"; "+ownSettingsSQL); err != nil {
-		return fmt.Errorf("empty table %s: %w", pretty(t.Name), err)
-	}
-	into, options := t.Name, " (ENCODING "+literal(p.target.PgConn().ParameterStatus("server_encoding"))
-	if len(t.Stored) > 0 {
-		into += " (" + strings.Join(t.Stored, ", ") + ")"
-	}
-	from, query := into, "SELECT "+strings.Join(t.pauseCronJobs(t.Stored), ", ")+" FROM ONLY "+t.Name+" "+t.Filter
-	if limit > 0 {
-		from = fmt.Sprintf("(%s LIMIT %d)", query, limit)
-	} else if t.Extension {
-		from = "(" + query + ")"
-	}
-	if from != into && t.Expressions {
-		if err := execAll(ctx, p.source, t.preludeSQL()); err != nil {
-			return fmt.Errorf("read table %s: %w", pretty(t.Name), err)
+// pauseCronJobs returns what to select from the source for the columns. pg_cron would run its jobs
+// on both sides, so they arrive inactive.
+func (t table) pauseCronJobs(columns []string) []string {
+	if columns = slices.Clone(columns); t.Extension && t.Name == `"cron"."job"` {
+		if i := slices.Index(columns, `"active"`); i >= 0 {
+			columns[i] = "false"
 		}
 	}
-	r, w := io.Pipe()
-	var reader errgroup.Group
-	reader.Go(func() error {
-		buffer := bufio.NewWriterSize(w, 64<<10) // the source sends each row as a message
-		_, err := p.source.PgConn().CopyTo(ctx, buffer, "COPY "+from+" TO STDOUT"+options+")")
-		if err == nil {
-			err = buffer.Flush()
-		}
-		w.CloseWithError(err)
-		return err
-	})
-	_, err := p.target.PgConn().CopyFrom(ctx, r, "COPY "+into+" FROM STDIN"+options+moreOptions+")")
-	if limit > 0 && refusedByServer(err) { // a COPY that is cut short closes the source's session
-		_, _ = io.Copy(io.Discard, r) // the reader returns its error
-	}
-	r.CloseWithError(io.ErrClosedPipe)
-	if readErr := reader.Wait(); readErr != nil && (err == nil || !errors.Is(readErr, io.ErrClosedPipe)) {
-		err = readErr // the target's error only repeats it
-	}
-	if err != nil {
-		return fmt.Errorf("copy table %s: %w", pretty(t.Name), err)
-	}
-	return nil
+	return columns
 }
 
-// eachTable spreads work over the pairs.
-func eachTable(ctx context.Context, pairs []pair, tables []table, work func(context.Context, pair, table) error) error {
-	queue := make(chan table, len(tables))
-	for _, t := range tables {
-		queue <- t
-	}
-	close(queue)
-	workers, ctx := errgroup.WithContext(ctx)
-	for _, p := range pairs {
-		workers.Go(func() error {
-			for t := range queue {
-				if err := work(ctx, p, t); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-	}
-	return workers.Wait()
+// matviewsSQL lists materialized views after the views that they read.
+const matviewsSQL = `WITH RECURSIVE depth (oid, level, remote) AS (SELECT oid, 0, relkind = 'f' FROM pg_class WHERE relkind IN ('m', 'f')
+	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
+	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
+SELECT ` + relationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote,
+	bool_or(has_schema_privilege(relowner, n.oid, 'USAGE')) AS visible
+FROM ` + userRelationsSQL + ` JOIN depth ON depth.oid = c.oid
+WHERE relkind = 'm' AND NOT ` + inExtensionSQL + ` GROUP BY 1, 2, 3 ORDER BY max(level), 1`
+
+type matview struct {
+	Name, Owner string
+	Populated   bool
+	Remote      bool // it reads a foreign table
+	Visible     bool // its owner may use its schema
 }

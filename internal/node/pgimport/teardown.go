@@ -4,72 +4,10 @@ package pgimport
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
-
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// endOwnSessions ends what earlier attempts left running, so that none of their statements comes late.
-func endOwnSessions(ctx context.Context, c *pgx.Conn, name string) error {
-	return wait.Retry(ctx, 30*time.Second, 20*time.Millisecond, func() error {
-		left, err := column[bool](ctx, c, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-			WHERE usename = session_user AND application_name = $1 AND pid <> pg_backend_pid()`, name)
-		if c.IsClosed() {
-			return nil // the caller's next statement fails
-		}
-		if err == nil && len(left) > 0 {
-			err = errors.New("earlier sessions of the import on the source do not end")
-		}
-		return err
-	})
-}
-
-func dropSlotSQL(name string) string {
-	return "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = " + literal(name)
-}
-
-func dropPublicationSQL(name string) string { return "DROP PUBLICATION IF EXISTS " + ident(name) }
-
-// releaseSource drops the slot, and the publication if c is in its database.
-func releaseSource(ctx context.Context, c *pgx.Conn, st state) error {
-	if err := endOwnSessions(ctx, c, st.name()); err != nil || st.Offline {
-		return err
-	}
-	if err := execAll(ctx, c, dropSlotSQL(st.name()), dropPublicationSQL(st.name())); err != nil {
-		return fmt.Errorf("drop the slot and the publication: %w", err)
-	}
-	return nil
-}
-
-func reopenSource(ctx context.Context, s *session) error {
-	st := s.store.state()
-	if st.Fence == nil {
-		return nil
-	}
-	s.setStep("reopening the source")
-	c, err := s.source.connectPastFence(ctx)
-	if err != nil {
-		return fmt.Errorf("the source may still be closed: %w", err)
-	}
-	defer closeConn(c)
-	if err := endOwnSessions(ctx, c, st.name()); err != nil {
-		return err
-	}
-	return alterSource(ctx, c, st.Fence.reopenStatements(s.source.database()))
-}
-
-// undoCutover follows every cutover that did not open the target.
-func undoCutover(ctx context.Context, s *session) error {
-	if err := reopenSource(ctx, s); err != nil {
-		return err
-	}
-	return s.store.update(ctx, func(st *state) { st.Phase, st.Fence = st.waitingPhase(), nil })
-}
 
 // leaveSource removes the import's objects from the source. It returns the statements that it could
 // not run, if it may give up.
@@ -170,4 +108,27 @@ func tearDown(ctx context.Context, s *session) error {
 			st.Phase = PhaseFailed
 		}
 	})
+}
+
+// resumeCronJobs points the jobs at the open target.
+func resumeCronJobs(ctx context.Context, s *session) error {
+	st := s.store.state()
+	jobs := slices.Concat(st.CronJobs, st.IdleCronJobs)
+	if len(jobs) == 0 {
+		return nil
+	}
+	c, err := s.host.connect(ctx, st.Database, nil)
+	if err != nil {
+		return err
+	}
+	defer closeConn(c)
+	// The extension's own trigger tells its scheduler.
+	if err := execAll(ctx, c, "SET session_replication_role = origin"); err != nil {
+		return err
+	}
+	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
+		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs); err != nil && sqlState(err) != undefinedTable {
+		return err
+	}
+	return s.store.update(ctx, func(st *state) { st.CronJobs, st.IdleCronJobs = nil, nil })
 }

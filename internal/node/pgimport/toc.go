@@ -74,9 +74,6 @@ func readExceptions(ctx context.Context, source *pgx.Conn, publication string, s
 		FROM `+superuserObjectsSQL+` WHERE pg_get_userbyid(owner) <> ALL ($2::text[])) AS adopted`, publication, superusers)
 }
 
-const superuserObjectsSQL = `(SELECT tableoid, oid, evtowner, 'event trigger ' || quote_ident(evtname) FROM pg_event_trigger
-	UNION ALL SELECT tableoid, oid, fdwowner, 'foreign-data wrapper ' || quote_ident(fdwname) FROM pg_foreign_data_wrapper) o (classid, objid, owner, name)`
-
 // batch is one run of pg_restore.
 type batch struct {
 	ids     []int

@@ -12,101 +12,17 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// verification is a passed comparison. It ends with its session, so a failover voids it.
-type verification struct {
-	token  string
-	at     time.Time
-	tables int
-}
-
 const (
-	verificationLifetime = 30 * time.Minute
 	// snapshotTimeout bounds how long replication pauses for the source's open transactions.
 	snapshotTimeout = 2 * time.Minute
-	catchUpTimeout  = time.Minute
 	// compareRounds allows for TRUNCATE, which makes a table look empty to an older snapshot.
 	compareRounds = 3
 )
-
-// openPairs lets the cutover overlook the sessions of the superusers that the request allows.
-func (sw *switcher) openPairs(ctx context.Context, allowSuperusers []string) ([]pair, func(), error) {
-	st := sw.store.state()
-	pairs, closeAll, err := openPairs(ctx, sw.source, sw.host.local(), st.Database, st.Jobs)
-	if err == nil {
-		if err = execAll(ctx, pairs[0].source, setListSQL(allowedSetting, allowSuperusers)); err != nil {
-			closeAll()
-		}
-	}
-	return pairs, closeAll, err
-}
-
-// verify does the slow part of a cutover while the source takes writes.
-func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
-	s := a.session
-	a.verified = verification{}
-	pairs, closeAll, err := a.cutover.openPairs(ctx, q.AllowSuperusers)
-	if err != nil {
-		return err
-	}
-	defer closeAll()
-	s.setStep("checking the source")
-	if err := a.cutover.checkBlockers(ctx, pairs[0]); err != nil {
-		return err
-	}
-	if rel := a.monitor.currentRelay(); rel != nil { // an offline import compares its tables after writes stop
-		if result.Tables, err = verifyStreamed(ctx, s, pairs, rel); err != nil {
-			return err
-		}
-		if _, err := syncRest(ctx, s, pairs, "ahead of the cutover"); err != nil {
-			return err
-		}
-	}
-	a.verified = verification{q.Token, time.Now(), result.Tables}
-	return nil
-}
-
-// checkBlockers gives monitoring tools that connect as a superuser a moment to leave.
-func (sw *switcher) checkBlockers(ctx context.Context, p pair) error {
-	return wait.Retry(ctx, time.Second, 300*time.Millisecond, func() error {
-		blockers, err := sw.findBlockers(ctx, p)
-		if err == nil && len(blockers) > 0 {
-			err = refuse("%s", strings.Join(blockers, "; "))
-		}
-		return err
-	})
-}
-
-// catchUp waits until the target has every transaction that the source has committed so far.
-func catchUp(ctx context.Context, source *pgx.Conn, rel *relay.Relay) error {
-	// The commit flushes earlier asynchronous commits, and gives an idle source something to send.
-	lsn, err := queryLSN(ctx, source, "pg_logical_emit_message(true, 'holdfast', ''::text)")
-	if err != nil {
-		return err
-	}
-	return rel.Await(ctx, lsn)
-}
-
-// within refuses if work does not finish in time.
-func within(ctx context.Context, limit time.Duration, what string, work func(context.Context) error) error {
-	limited, cancel := context.WithTimeoutCause(ctx, limit, errTimeLimit)
-	defer cancel()
-	err := work(limited)
-	if err != nil && timedOut(limited) {
-		return refuse("%s took longer than %s: see `holdfast import status`", what, limit)
-	}
-	return err
-}
-
-var errTimeLimit = errors.New("the time limit has passed")
-
-// timedOut reports whether the limit came before any other end of ctx. It closes the connection
-// that the work was using, which can end the whole session a moment later.
-func timedOut(limited context.Context) bool { return errors.Is(context.Cause(limited), errTimeLimit) }
 
 func verifyStreamed(ctx context.Context, s *session, pairs []pair, rel *relay.Relay) (int, error) {
 	s.setStep("waiting for replication")
@@ -178,12 +94,6 @@ func compareAtOneLSN(ctx context.Context, s *session, pairs []pair, rel *relay.R
 	return differing, err
 }
 
-const beginSnapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
-
-func useSnapshot(ctx context.Context, c *pgx.Conn, name string) error {
-	return execAll(ctx, c, beginSnapshotSQL+"; SET TRANSACTION SNAPSHOT "+literal(name))
-}
-
 // alignSnapshots pauses replication at the LSN of a new slot's snapshot, and takes the target's
 // snapshot there. The source's writers notice nothing.
 func alignSnapshots(ctx context.Context, s *session, holder pair, rel *relay.Relay) (source, target string, err error) {
@@ -211,19 +121,48 @@ func alignSnapshots(ctx context.Context, s *session, holder pair, rel *relay.Rel
 	return source, target, err
 }
 
-// syncRest copies the tables, large objects and sequences that replication leaves out. It returns
-// the number of those tables.
-func syncRest(ctx context.Context, s *session, pairs []pair, when string) (int, error) {
-	_, tables, err := splitTables(ctx, pairs[0], s.store.state().name())
+// checksum is the number of rows and the sum of their 64-bit hashes, so their order does not matter.
+func checksum(ctx context.Context, t table, c *pgx.Conn, columns []string) (string, error) {
+	return checksumOf(ctx, t, c, columns, "ONLY "+t.Name+" "+t.Filter)
+}
+
+func checksumOf(ctx context.Context, t table, c *pgx.Conn, columns []string, rows string) (string, error) {
+	result, err := c.PgConn().Exec(ctx, t.preludeSQL()+`SELECT count(*) || '/' || coalesce(sum(hashtextextended(ROW(`+strings.Join(columns, ", ")+
+		`)::text COLLATE "C", 0)), 0) FROM `+rows).ReadAll()
 	if err != nil {
-		return 0, err
+		return "", fmt.Errorf("read table %s: %w", pretty(t.Name), err)
 	}
-	s.setStep("copying other tables, large objects and sequences " + when)
-	if err := eachTable(ctx, pairs, tables, func(ctx context.Context, p pair, t table) error { return syncTable(ctx, t, p) }); err != nil {
-		return 0, err
+	return string(result[len(result)-1].Rows[0][0]), nil
+}
+
+// checksums reads both sides at the same time.
+func checksums(ctx context.Context, t table, p pair) (sourceSum, targetSum string, err error) {
+	var both errgroup.Group
+	both.Go(func() (err error) {
+		sourceSum, err = checksum(ctx, t, p.source, t.pauseCronJobs(t.Columns))
+		return err
+	})
+	both.Go(func() (err error) {
+		targetSum, err = checksum(ctx, t, p.target, t.Columns)
+		return err
+	})
+	err = both.Wait()
+	return sourceSum, targetSum, err
+}
+
+// tryComparison runs the cutover's query of each table on both sides, for one row.
+func tryComparison(ctx context.Context, p pair) error {
+	tables, err := listTables(ctx, p.source, "")
+	if err != nil {
+		return err
 	}
-	if err := syncLargeObjects(ctx, pairs[0]); err != nil {
-		return 0, err
+	for _, t := range tables {
+		for _, c := range []*pgx.Conn{p.source, p.target} {
+			_, err := checksumOf(ctx, t, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
+			if err != nil && sqlState(err) != undefinedTable { // it was created or dropped during the rehearsal
+				return err
+			}
+		}
 	}
-	return len(tables), syncSequences(ctx, pairs[0])
+	return nil
 }

@@ -1,0 +1,149 @@
+//go:build linux
+
+package pgimport
+
+import (
+	"context"
+	"maps"
+	"os"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+)
+
+// dump carries the schema with pg_dump and pg_restore. Call its methods in their order in this file.
+type dump struct {
+	Spec
+	source      *source
+	target      server
+	in          localpg.Install
+	dir         string
+	publication string // the import's own, which is left out
+	sample      bool   // leave out the foreign keys
+
+	plan restorePlan
+}
+
+const dumpName = "schema.dump"
+
+// write runs pg_dump in the named snapshot.
+func (d *dump) write(ctx context.Context, snapshot string) error {
+	params := maps.Clone(d.source.params)
+	maps.Copy(params, map[string]string{"connect_timeout": "10", "keepalives_idle": "10", "keepalives_interval": "5", "keepalives_count": "4",
+		"options": params["options"] + " -c lc_monetary=C"})
+	args := []string{"--dbname", conninfo.Format(params), "--no-password", "--format=custom", "--file", dumpName, "--schema-only",
+		"--snapshot", snapshot, "--no-sync", "--no-subscriptions", "--quote-all-identifiers",
+		"--lock-wait-timeout", sourceLockTimeout} // it could queue behind an ALTER TABLE that waits for the holder
+	for _, name := range d.ExcludeSchemas {
+		args = append(args, "--exclude-schema", ident(name)) // in quotes, it is no pattern
+	}
+	cmd := d.in.Command(ctx, d.dir, "pg_dump", args...)
+	cmd.Env = append(cmd.Env, "PGPASSWORD="+d.source.password)
+	out, err := localpg.Output(cmd)
+	if strings.Contains(out, "LOCK TABLE ") { // another attempt may get the lock
+		return err
+	}
+	return programError("dump the schema", out, err)
+}
+
+// readPlan decides what the restore runs, and in which order. source must be in the dump's snapshot.
+func (d *dump) readPlan(ctx context.Context, source, target *pgx.Conn) error {
+	const listing = "toc"
+	if _, err := localpg.Output(d.in.Command(ctx, d.dir, "pg_restore", "--list", "--verbose", "--file", listing, dumpName)); err != nil {
+		return err
+	}
+	dir, err := os.OpenRoot(d.dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close() //nolint:errcheck // a directory
+	text, err := dir.ReadFile(listing)
+	if err != nil {
+		return err
+	}
+	entries, err := parseTOC(string(text))
+	if err != nil {
+		return err
+	}
+	superusers, err := column[string](ctx, target, "SELECT rolname::text FROM pg_roles WHERE rolsuper")
+	if err != nil {
+		return err
+	}
+	x, err := readExceptions(ctx, source, d.publication, superusers)
+	for _, e := range entries {
+		if d.sample && e.is("FK CONSTRAINT") { // findOrphans tries these on the source
+			x.LeftOut = append(x.LeftOut, e.object)
+		}
+	}
+	d.plan = planRestore(entries, x)
+	return err
+}
+
+// restoreTables creates what must exist before the rows.
+func (d *dump) restoreTables(ctx context.Context) error {
+	return d.restore(ctx, d.plan.before, "--section=pre-data")
+}
+
+// restoreIndexes creates the indexes, the constraints and whatever else follows the rows.
+func (d *dump) restoreIndexes(ctx context.Context) error {
+	for _, step := range []struct {
+		batch
+		jobs int
+	}{{d.plan.indexes, d.Jobs}, {d.plan.attachments, 1}, {d.plan.partitionKeys, 1}, {d.plan.keys, d.Jobs}} {
+		if err := d.restore(ctx, []batch{step.batch}, "--section=post-data", "--jobs", strconv.Itoa(step.jobs)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreEventTriggers comes last, so that the restore fires none.
+func (d *dump) restoreEventTriggers(ctx context.Context) error {
+	return d.restore(ctx, d.plan.triggers)
+}
+
+func (d *dump) restore(ctx context.Context, batches []batch, flags ...string) error {
+	const list = "list"
+	dir, err := os.OpenRoot(d.dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close() //nolint:errcheck // a directory
+	params := d.target.params(d.Database)
+	// The commit that ends the phase waits for the standbys.
+	params["options"] = d.target.settings().With("synchronous_commit", "off").Options()
+	for _, b := range batches {
+		if len(b.ids) == 0 {
+			continue
+		}
+		if err := dir.WriteFile(list, []byte(b.list()), 0o600); err != nil {
+			return err
+		}
+		if err := d.in.Chown(dir, list); err != nil {
+			return err
+		}
+		args := append([]string{"--dbname", conninfo.Format(params), "--no-password", "--exit-on-error", "--no-tablespaces", "--use-list", list}, flags...)
+		if b.noOwner {
+			args = append(args, "--no-owner")
+		}
+		if out, err := localpg.Output(d.in.Command(ctx, d.dir, "pg_restore", append(args, dumpName)...)); err != nil {
+			return programError("restore the schema", out, err)
+		}
+	}
+	return nil
+}
+
+// syncPublicComment removes initdb's comment on schema public if the source has none.
+// With --quote-all-identifiers, pg_dump does not notice that it was removed.
+func syncPublicComment(ctx context.Context, p pair) error {
+	uncomment, err := column[string](ctx, p.source, `SELECT 'COMMENT ON SCHEMA public IS NULL' FROM pg_namespace WHERE nspname = 'public' AND oid < 16384
+		AND obj_description(oid, 'pg_namespace') IS NULL`)
+	if err != nil {
+		return err
+	}
+	return execAll(ctx, p.target, uncomment...)
+}
