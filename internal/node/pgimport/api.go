@@ -2,7 +2,35 @@
 
 package pgimport
 
-import "time"
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/check"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+)
+
+// The types of the parts that a Request or a Reply carries.
+type (
+	Spec     = state.Spec
+	Phase    = state.Phase
+	Report   = report.Report
+	Obstacle = report.Obstacle
+	Failure  = report.Failure
+)
+
+// The phases and kinds of failure that callers test for. Packages state and report describe them.
+const (
+	PhaseNone      = state.PhaseNone
+	PhaseStreaming = state.PhaseStreaming
+	PhaseCopied    = state.PhaseCopied
+	PhaseDone      = state.PhaseDone
+	PhaseAborted   = state.PhaseAborted
+	PhaseFailed    = state.PhaseFailed
+
+	Refused    = report.Refused
+	Mismatched = report.Mismatched
+)
 
 // Path takes a Request on the admin socket and between agents.
 const Path = "/import"
@@ -31,7 +59,7 @@ type Request struct {
 	Token     string        `json:"token,omitempty"` // ties the jobs of one cutover together, or the repeated requests for one check
 	Timeout   time.Duration `json:"timeout,omitempty"`
 	Force     bool          `json:"force,omitempty"`
-	Needs     *Needs        `json:"needs,omitempty"`
+	Needs     *check.Needs  `json:"needs,omitempty"`
 	Forwarded bool          `json:"forwarded,omitempty"`
 
 	AllowSuperusers []string `json:"allow_superusers,omitempty"` // whose sessions may stay during a cutover
@@ -39,12 +67,12 @@ type Request struct {
 
 // Reply answers a Request.
 type Reply struct {
-	Failure *Failure    `json:"failure,omitempty"`
-	Report  *Report     `json:"report,omitempty"` // absent if start found its import under way
-	Status  Status      `json:"status,omitzero"`
-	Job     Job         `json:"job,omitzero"`
-	Settled bool        `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
-	Member  MemberFacts `json:"member,omitzero"`
+	Failure *Failure          `json:"failure,omitempty"`
+	Report  *Report           `json:"report,omitempty"` // absent if start found its import under way
+	Status  Status            `json:"status,omitzero"`
+	Job     Job               `json:"job,omitzero"`
+	Settled bool              `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
+	Member  check.MemberFacts `json:"member,omitzero"`
 
 	// Revision is lost if an older agent answers or forwards, as are the request's newer options.
 	Revision int `json:"revision,omitempty"`

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -29,7 +32,7 @@ const (
 )
 
 func (c Client) call(ctx context.Context, q Request) (r Reply, err error) {
-	q.Version = formatVersion
+	q.Version = state.FormatVersion
 	if err = c.Agent.Call(ctx, http.MethodPost, Path, q, &r); err == nil && r.Failure != nil {
 		err = r.Failure
 	}
@@ -88,11 +91,11 @@ func (c Client) check(ctx context.Context, q Request) (*Report, error) {
 	if len(q.Spec.ExcludeSchemas) > 0 {
 		if r, err := c.call(ctx, Request{Op: OpProgress}); err != nil {
 			return nil, err
-		} else if r.Revision < revision {
-			return nil, refuse("an agent is too old for --exclude-schema: upgrade holdfast on every member")
+		} else if r.Revision < state.Revision {
+			return nil, report.Refuse("an agent is too old for --exclude-schema: upgrade holdfast on every member")
 		}
 	}
-	for q.Token = newID(); ; {
+	for q.Token = connect.NewID(); ; {
 		r, err := c.call(ctx, q)
 		if ctx.Err() != nil {
 			_, _ = c.call(context.WithoutCancel(ctx), Request{Op: OpCancel, Token: q.Token}) // or the agent notices that nobody asks
@@ -125,13 +128,13 @@ type Cutover struct {
 }
 
 // NewCutover begins nothing yet.
-func (c Client) NewCutover() Cutover { return Cutover{Client: c, token: newID()} }
+func (c Client) NewCutover() Cutover { return Cutover{Client: c, token: connect.NewID()} }
 
 // run waits for a job. An interruption cancels it, and still waits for its outcome.
 func (c Cutover) run(ctx context.Context, q Request) (Reply, error) {
 	q.Token, q.AllowSuperusers = c.token, c.AllowSuperusers
 	if _, err := c.call(ctx, q); err != nil {
-		if isRefusal(err) {
+		if report.IsRefusal(err) {
 			return Reply{}, err
 		}
 		// The job may have begun.
@@ -173,7 +176,7 @@ func (c Cutover) Switch(ctx context.Context, timeout time.Duration) (Status, Job
 		return first.Status, first.Job, nil
 	}
 	// A session that has claimed the state has settled a commit of unknown outcome.
-	r, waitErr := c.await(context.WithoutCancel(ctx), func(r Reply) bool { return r.Settled && r.Status.Phase != PhaseCutover }, always)
+	r, waitErr := c.await(context.WithoutCancel(ctx), func(r Reply) bool { return r.Settled && r.Status.Phase != state.PhaseCutover }, always)
 	switch {
 	case waitErr == nil && r.Status.Phase.Opened():
 		return r.Status, Job{}, nil
@@ -192,6 +195,6 @@ func (c Cutover) Switch(ctx context.Context, timeout time.Duration) (Status, Job
 
 // AwaitCleanup waits until the slot and the publication are gone from the source.
 func (c Client) AwaitCleanup(ctx context.Context) (Status, error) {
-	r, err := c.await(ctx, func(r Reply) bool { return r.Status.Phase == PhaseDone }, always)
+	r, err := c.await(ctx, func(r Reply) bool { return r.Status.Phase == state.PhaseDone }, always)
 	return r.Status, err
 }

@@ -8,31 +8,35 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/relay"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
-var phases = []Phase{PhaseNone, PhaseCopying, PhaseStreaming, PhaseCopied, PhaseCutover, PhaseCleanup, PhaseDone, PhaseAborting, PhaseAborted, PhaseFailed}
+var phases = []state.Phase{state.PhaseNone, state.PhaseCopying, state.PhaseStreaming, state.PhaseCopied, state.PhaseCutover, state.PhaseCleanup, state.PhaseDone, state.PhaseAborting, state.PhaseAborted, state.PhaseFailed}
 
 func TestReadyNeedsEverything(t *testing.T) {
-	healthy := func() (state, activity) {
-		return state{Phase: PhaseStreaming}, activity{relay: &relay.Status{Streaming: true}, observed: &observation{caughtUp: true}}
+	healthy := func() (state.State, activity) {
+		return state.State{Phase: state.PhaseStreaming}, activity{relay: &relay.Status{Streaming: true}, observed: &follow.Observation{CaughtUp: true}}
 	}
 	for _, phase := range phases {
 		st, a := healthy()
-		if st.Phase = phase; describe(st, a).Ready != (phase == PhaseStreaming) {
+		if st.Phase = phase; describe(st, a).Ready != (phase == state.PhaseStreaming) {
 			t.Errorf("readiness in phase %s is wrong", phase)
 		}
 	}
-	for name, spoil := range map[string]func(*state, *activity){
-		"session error":  func(_ *state, a *activity) { a.err = errors.New("x") },
-		"source error":   func(_ *state, a *activity) { a.observed.err = errors.New("x") },
-		"apply error":    func(_ *state, a *activity) { a.relay.Failure = &applyError{"x"} },
-		"not streaming":  func(_ *state, a *activity) { a.relay.Streaming = false },
-		"no relay":       func(_ *state, a *activity) { a.relay = nil },
-		"no observation": func(_ *state, a *activity) { a.observed = nil },
-		"lag":            func(_ *state, a *activity) { a.observed.caughtUp = false },
-		"blocker":        func(_ *state, a *activity) { a.observed.blockers = []string{"x"} },
-		"mismatch":       func(st *state, _ *activity) { st.Mismatch = []string{"x"} },
+	for name, spoil := range map[string]func(*state.State, *activity){
+		"session error":  func(_ *state.State, a *activity) { a.err = errors.New("x") },
+		"source error":   func(_ *state.State, a *activity) { a.observed.Err = errors.New("x") },
+		"apply error":    func(_ *state.State, a *activity) { a.relay.Failure = &follow.ApplyError{Text: "x"} },
+		"not streaming":  func(_ *state.State, a *activity) { a.relay.Streaming = false },
+		"no relay":       func(_ *state.State, a *activity) { a.relay = nil },
+		"no observation": func(_ *state.State, a *activity) { a.observed = nil },
+		"lag":            func(_ *state.State, a *activity) { a.observed.CaughtUp = false },
+		"blocker":        func(_ *state.State, a *activity) { a.observed.Blockers = []string{"x"} },
+		"mismatch":       func(st *state.State, _ *activity) { st.Mismatch = []string{"x"} },
 	} {
 		st, a := healthy()
 		if spoil(&st, &a); describe(st, a).Ready || len(describe(st, a).Blockers) == 0 {
@@ -42,13 +46,13 @@ func TestReadyNeedsEverything(t *testing.T) {
 }
 
 func TestTimeLimitOutlastsTheSession(t *testing.T) {
-	for want, limit := range map[FailureKind]time.Duration{Refused: 0, Failed: time.Hour} {
-		session, end := context.WithCancelCause(t.Context())
-		err := within(session, limit, "a commit", func(ctx context.Context) error {
-			end(errStore)
+	for want, limit := range map[report.FailureKind]time.Duration{report.Refused: 0, report.Failed: time.Hour} {
+		sessionCtx, end := context.WithCancelCause(t.Context())
+		err := session.Within(sessionCtx, limit, "a commit", func(ctx context.Context) error {
+			end(state.ErrStore)
 			return ctx.Err()
 		})
-		if got := failureOf(orInterrupted(session, err)); got.Kind != want {
+		if got := report.FailureOf(orInterrupted(sessionCtx, err)); got.Kind != want {
 			t.Errorf("with a limit of %s: %+v", limit, got)
 		}
 	}

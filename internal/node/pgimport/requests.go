@@ -12,6 +12,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/check"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -27,7 +32,7 @@ func (r *Runner) Serve(ctx context.Context, q Request) Reply {
 	defer cancel()
 	reply, err := r.route(ctx, q)
 	if err != nil {
-		reply.Failure = failureOf(err)
+		reply.Failure = report.FailureOf(err)
 	}
 	return reply
 }
@@ -36,10 +41,10 @@ var errNoPrimary = errors.New("the cluster has no primary that accepts writes: s
 
 func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) {
 	switch v := r.host.View(); {
-	case q.Version != formatVersion:
-		return reply, refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
+	case q.Version != state.FormatVersion:
+		return reply, report.Refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
 	case q.Op == OpProbe && q.Needs != nil:
-		return Reply{Member: probeMember(ctx, r.local, *q.Needs)}, nil
+		return Reply{Member: check.ProbeMember(ctx, r.local, *q.Needs)}, nil
 	case v.Primary != r.host.Self && v.Primary != "" && !q.Forwarded:
 		q.Forwarded = true
 		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {
@@ -49,7 +54,7 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	case !v.Open:
 		return reply, errNoPrimary
 	}
-	reply.Revision = revision
+	reply.Revision = state.Revision
 	switch q.Op {
 	case OpCheck, OpStart:
 		reply.Report, err = r.start(ctx, q)
@@ -66,7 +71,7 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 		err = r.abort(ctx, q.Force)
 	case OpStatus, OpProgress:
 	default:
-		err = refuse("unknown operation %q: upgrade holdfast on %s", q.Op, r.host.Self)
+		err = report.Refuse("unknown operation %q: upgrade holdfast on %s", q.Op, r.host.Self)
 	}
 	if err != nil || q.Op == OpCheck {
 		return reply, err
@@ -79,17 +84,17 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	return reply, err
 }
 
-func (r *Runner) readState(ctx context.Context) (state, error) {
-	st, err := openStore(ctx, r.local)
+func (r *Runner) readState(ctx context.Context) (state.State, error) {
+	st, err := state.OpenStore(ctx, r.local)
 	if err != nil {
-		return state{}, err
+		return state.State{}, err
 	}
-	closeConn(st.conn)
-	return st.state(), nil
+	pgsql.Close(st.Conn)
+	return st.State(), nil
 }
 
 // rewrite changes the state while no session runs.
-func (r *Runner) rewrite(ctx context.Context, change func(state) (state, error)) error {
+func (r *Runner) rewrite(ctx context.Context, change func(state.State) (state.State, error)) error {
 	if err := wait.Until(ctx, watchInterval/4, func() bool {
 		r.control.Lock()
 		defer r.control.Unlock()
@@ -101,26 +106,26 @@ func (r *Runner) rewrite(ctx context.Context, change func(state) (state, error))
 	defer r.control.Unlock()
 	r.stopWorker()
 	defer r.startWorker()
-	st, err := openStore(ctx, r.local)
+	st, err := state.OpenStore(ctx, r.local)
 	if err != nil {
 		return err
 	}
-	defer closeConn(st.conn)
-	if err := st.claim(ctx); err != nil {
+	defer pgsql.Close(st.Conn)
+	if err := st.Claim(ctx); err != nil {
 		return err
 	}
-	next, err := change(st.state())
+	next, err := change(st.State())
 	if err != nil {
 		return err
 	}
-	return st.update(ctx, func(s *state) { *s = next })
+	return st.Update(ctx, func(s *state.State) { *s = next })
 }
 
-func underWay(st state) error {
-	return refuse("the import of %s into database %s is in phase %s: finish or abort it first", st.Source, st.Database, st.Phase)
+func underWay(st state.State) error {
+	return report.Refuse("the import of %s into database %s is in phase %s: finish or abort it first", st.Source, st.Database, st.Phase)
 }
 
-func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
+func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 	spec, onlyCheck := q.Spec, q.Op == OpCheck
 	spec.ExcludeSchemas = slices.Compact(slices.Sorted(slices.Values(spec.ExcludeSchemas)))
 	spec.Database = cmp.Or(spec.Database, spec.Source.Params["dbname"])
@@ -131,7 +136,7 @@ func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
 	case err != nil:
 		return nil, err
 	case spec.Source.Params == nil:
-		return nil, refuse("the request names no source")
+		return nil, report.Refuse("the request names no source")
 	case st.Phase.Active() && onlyCheck:
 		return nil, underWay(st)
 	case st.Phase.Active():
@@ -141,39 +146,39 @@ func (r *Runner) start(ctx context.Context, q Request) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	if onlyCheck || len(found.report.Obstacles) > 0 {
-		return &found.report, nil
+	if onlyCheck || len(found.Report.Obstacles) > 0 {
+		return &found.Report, nil
 	}
-	return &found.report, r.rewrite(ctx, func(st state) (state, error) {
+	return &found.Report, r.rewrite(ctx, func(st state.State) (state.State, error) {
 		if st.Phase.Active() {
 			return st, underWay(st)
 		}
-		return state{Version: formatVersion, ID: newID(), Cluster: r.host.Cluster, Phase: PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
-			Spec: spec, Identity: found.identity, SourceBytes: found.report.Bytes, ClosedLimit: found.closedLimit, Notes: found.report.Notes,
-			KeptSalts: found.keptSalts}, nil
+		return state.State{Version: state.FormatVersion, ID: connect.NewID(), Cluster: r.host.Cluster, Phase: state.PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
+			Spec: spec, Identity: found.Identity, SourceBytes: found.Report.Bytes, ClosedLimit: found.ClosedLimit, Notes: found.Report.Notes,
+			KeptSalts: found.KeptSalts}, nil
 	})
 }
 
 // startAgain accepts a repeated start, which may bring a new address or password for the same source.
-func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
+func (r *Runner) startAgain(ctx context.Context, st state.State, spec state.Spec) error {
 	if spec.Database != st.Database || spec.Offline != st.Offline || !slices.Equal(spec.ExcludeSchemas, st.ExcludeSchemas) ||
 		spec.Source.Params["user"] != st.Source.Params["user"] {
 		return underWay(st)
 	}
 	if !reflect.DeepEqual(spec.Source, st.Source) {
-		src, err := r.local.openSource(ctx, spec.Source, "holdfast_import_check")
+		src, err := r.local.OpenSource(ctx, spec.Source, "holdfast_import_check")
 		if err != nil {
 			return err
 		}
-		defer src.close()
-		src.identity = st.Identity
-		c, err := src.connectPastFence(ctx)
-		if closeConn(c); errors.Is(err, errOtherSource) {
+		defer src.Close()
+		src.Identity = st.Identity
+		c, err := src.ConnectPastFence(ctx)
+		if pgsql.Close(c); errors.Is(err, connect.ErrOtherSource) {
 			return underWay(st)
 		} else if err != nil {
 			return err
 		}
-		if err := r.rewrite(ctx, func(now state) (state, error) {
+		if err := r.rewrite(ctx, func(now state.State) (state.State, error) {
 			if now.ID == st.ID && now.Phase.Active() {
 				now.Source = spec.Source
 			}
@@ -182,7 +187,7 @@ func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
 			return err
 		}
 	}
-	if st.Phase == PhaseAborting || st.Phase == PhaseCleanup {
+	if st.Phase == state.PhaseAborting || st.Phase == state.PhaseCleanup {
 		return underWay(st)
 	}
 	return nil
@@ -190,13 +195,13 @@ func (r *Runner) startAgain(ctx context.Context, st state, spec Spec) error {
 
 func (r *Runner) abort(ctx context.Context, force bool) error {
 	st, err := r.readState(ctx)
-	if err != nil || st.Phase == PhaseNone || st.Phase == PhaseAborted {
+	if err != nil || st.Phase == state.PhaseNone || st.Phase == state.PhaseAborted {
 		return err
 	}
-	if _, err := st.aborted(force); err != nil {
+	if _, err := st.AfterAbort(force); err != nil {
 		return err
 	}
-	return r.rewrite(ctx, func(st state) (state, error) { return st.aborted(force) })
+	return r.rewrite(ctx, func(st state.State) (state.State, error) { return st.AfterAbort(force) })
 }
 
 // job is a request that the session runs in the background.
@@ -213,14 +218,14 @@ func (r *Runner) submit(ctx context.Context, q Request) error {
 	if err != nil {
 		return err
 	}
-	if st.Phase != st.waitingPhase() {
-		return refuse("a cutover cannot begin in phase %s: see `holdfast import status`", st.Phase)
+	if st.Phase != st.WaitingPhase() {
+		return report.Refuse("a cutover cannot begin in phase %s: see `holdfast import status`", st.Phase)
 	}
 	r.mu.Lock()
 	running := r.job
 	r.mu.Unlock()
 	if running.Running && (running.Op == OpSwitch || q.Op == OpSwitch) {
-		return refuse("another cutover is running: see `holdfast import status`")
+		return report.Refuse("another cutover is running: see `holdfast import status`")
 	}
 	r.cancel(running.Token) // a verification whose command may be gone
 	j := job{q, make(chan struct{})}
@@ -231,7 +236,7 @@ func (r *Runner) submit(ctx context.Context, q Request) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(acceptTimeout):
-		return refuse("the import is not ready for a cutover: see `holdfast import status`")
+		return report.Refuse("the import is not ready for a cutover: see `holdfast import status`")
 	}
 }
 
@@ -245,7 +250,7 @@ func (r *Runner) cancel(token string) {
 
 // orInterrupted replaces an error that the end of ctx may have caused. A verdict stands.
 func orInterrupted(ctx context.Context, err error) error {
-	if _, verdict := errors.AsType[*Failure](err); err == nil || verdict || ctx.Err() == nil {
+	if _, verdict := errors.AsType[*report.Failure](err); err == nil || verdict || ctx.Err() == nil {
 		return err
 	}
 	return fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
@@ -268,7 +273,7 @@ func (a *attempt) runJob(ctx context.Context, j job) {
 		err = a.switchOver(ctx, j.Request, &result)
 	}
 	err = orInterrupted(ctx, err)
-	if result.Running, result.Failure = false, failureOf(err); err != nil {
+	if result.Running, result.Failure = false, report.FailureOf(err); err != nil {
 		r.host.Log.Warn("import cutover failed", "err", err)
 	}
 	r.mu.Lock()

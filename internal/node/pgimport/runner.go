@@ -4,15 +4,17 @@ package pgimport
 
 import (
 	"context"
-	"crypto/rand"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -42,7 +44,7 @@ type View struct {
 // error and interruption in one way: it drops all connections and resumes from the stored phase.
 type Runner struct {
 	host  Host
-	local *member
+	local *connect.Member
 	jobs  chan job // to the session that waits for a cutover
 
 	control sync.Mutex // held while the worker is started, stopped or replaced
@@ -61,20 +63,18 @@ type Runner struct {
 
 // NewRunner returns a runner that does nothing until Run.
 func NewRunner(h Host) *Runner {
-	local := &member{Cluster: h.Cluster, Self: h.Self, BinDir: h.BinDir, OSUser: h.OSUser,
+	local := &connect.Member{Cluster: h.Cluster, Self: h.Self, BinDir: h.BinDir, OSUser: h.OSUser,
 		DataDir: h.DataDir, RunDir: h.RunDir, ServerLog: h.ServerLog, Port: h.Port}
 	return &Runner{host: h, local: local, jobs: make(chan job)}
 }
-
-func newID() string { return strings.ToLower(rand.Text()[:8]) }
 
 const watchInterval = 200 * time.Millisecond
 
 // Run follows the member's role until ctx ends.
 func (r *Runner) Run(ctx context.Context) {
-	leftovers, _ := filepath.Glob(filepath.Join(r.host.RunDir, tlsDirPrefix+"*"))
+	leftovers, _ := filepath.Glob(filepath.Join(r.host.RunDir, connect.TLSDirPrefix+"*"))
 	if r.host.DataDir != "" {
-		leftovers = append(leftovers, r.local.scratchDir(), r.local.rehearsalDir())
+		leftovers = append(leftovers, r.local.ScratchDir(), r.local.RehearsalDir())
 	}
 	for _, path := range leftovers { // of a killed agent
 		_ = os.RemoveAll(path)
@@ -137,8 +137,8 @@ func (r *Runner) work(ctx context.Context) {
 		}
 		if err != nil {
 			failures++
-			delay := backoff(failures)
-			if phase == PhaseCutover { // the application is down
+			delay := connect.Backoff(failures)
+			if phase == state.PhaseCutover { // the application is down
 				delay = min(delay, 2*time.Second)
 			}
 			if phase.Active() {
@@ -150,24 +150,24 @@ func (r *Runner) work(ctx context.Context) {
 }
 
 // runSession works on one phase. It returns the phase in which it began.
-func (r *Runner) runSession(ctx context.Context) (Phase, error) {
-	st, err := openStore(ctx, r.local)
+func (r *Runner) runSession(ctx context.Context) (state.Phase, error) {
+	st, err := state.OpenStore(ctx, r.local)
 	if err != nil {
-		return PhaseNone, err
+		return state.PhaseNone, err
 	}
-	defer closeConn(st.conn)
-	if st.state().Phase.Active() {
-		if err := st.claim(ctx); err != nil {
-			return st.state().Phase, err
+	defer pgsql.Close(st.Conn)
+	if st.State().Phase.Active() {
+		if err := st.Claim(ctx); err != nil {
+			return st.State().Phase, err
 		}
 	}
-	s, now := &session{host: r.local, store: st, log: r.host.Log, setStep: r.setStep, recovered: r.recovered}, st.state()
+	s, now := &session.Session{Member: r.local, Store: st, Log: r.host.Log, SetStep: r.setStep, Recovered: r.recovered}, st.State()
 	if now.Phase.Active() {
-		if s.source, err = r.local.openSource(ctx, now.Source, now.name()); err != nil {
+		if s.Source, err = r.local.OpenSource(ctx, now.Source, now.Name()); err != nil {
 			return now.Phase, err
 		}
-		defer s.source.close()
-		s.source.identity, s.source.excluded = now.Identity, now.ExcludeSchemas
+		defer s.Source.Close()
+		s.Source.Identity, s.Source.Excluded = now.Identity, now.ExcludeSchemas
 	}
 	a := newAttempt(r, s)
 	r.mu.Lock()

@@ -1,5 +1,9 @@
 //go:build linux
 
+// Package pgimport moves one database from another PostgreSQL server into the cluster.
+//
+// The primary's agent runs the import with a Runner, and commands reach it through a Client.
+// DESIGN.md explains why no row can be lost.
 package pgimport
 
 import (
@@ -10,49 +14,62 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/cleanup"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/compare"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/copyrows"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/copyschema"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/transfer"
 )
 
 // attempt is a session, with the steps that keep state while it lasts.
 type attempt struct {
 	runner  *Runner
-	session *session
+	session *session.Session
 
-	preparer *preparer
-	cutover  *switcher
-	monitor  *monitor
+	preparer *copyschema.Preparer
+	cutover  *cutover.Switch
+	monitor  *follow.Monitor
 	verified verification
 }
 
-func newAttempt(r *Runner, s *session) *attempt {
-	a := &attempt{runner: r, session: s, preparer: newPreparer(s)}
-	a.cutover = newSwitcher(s, a.preparer)
-	a.monitor = newMonitor(s, a.cutover.findBlockers)
+func newAttempt(r *Runner, s *session.Session) *attempt {
+	a := &attempt{runner: r, session: s, preparer: copyschema.NewPreparer(s)}
+	a.cutover = cutover.NewSwitch(s, a.preparer)
+	a.monitor = follow.NewMonitor(s, a.cutover.FindBlockers)
 	return a
 }
 
 func (a *attempt) run(ctx context.Context) (err error) {
 	s := a.session
-	switch st := s.store.state(); {
+	switch st := s.Store.State(); {
 	case !st.Phase.Active():
 		return nil
-	case st.Phase == PhaseAborting:
-		return tearDown(ctx, s)
-	case st.Phase == PhaseCleanup:
-		return cleanUp(ctx, s)
-	case st.Cluster != s.host.Cluster:
-		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), unsubscribe(ctx, s))
-	case st.Phase == PhaseCutover:
-		return undoCutover(ctx, s)
-	case st.Phase == PhaseCopying:
+	case st.Phase == state.PhaseAborting:
+		return cleanup.Abort(ctx, s)
+	case st.Phase == state.PhaseCleanup:
+		return cleanup.AfterCutover(ctx, s)
+	case st.Cluster != s.Member.Cluster:
+		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), follow.Unsubscribe(ctx, s))
+	case st.Phase == state.PhaseCutover:
+		return cutover.Undo(ctx, s)
+	case st.Phase == state.PhaseCopying:
 		err = a.copy(ctx)
-		if e, ok := errors.AsType[*giveUp](err); ok {
-			return s.store.update(ctx, func(st *state) { st.Phase, st.Failure = PhaseAborting, e.reason })
+		if e, ok := errors.AsType[*state.PermanentError](err); ok {
+			return s.Store.Update(ctx, func(st *state.State) { st.Phase, st.Failure = state.PhaseAborting, e.Reason })
 		}
 	default:
 		err = a.awaitCutover(ctx)
 	}
-	if e, ok := errors.AsType[*startOver](err); ok {
-		if err := s.store.update(ctx, func(st *state) { st.startOver(e.reason) }); err != nil {
+	if e, ok := errors.AsType[*state.RestartError](err); ok {
+		if err := s.Store.Update(ctx, func(st *state.State) { st.Restart(e.Reason) }); err != nil {
 			return err
 		}
 		return e
@@ -64,106 +81,106 @@ func (a *attempt) run(ctx context.Context) (err error) {
 // earlier attempt left.
 func (a *attempt) copy(ctx context.Context) error {
 	s := a.session
-	st := s.store.state()
-	s.setStep("removing an earlier copy")
-	if err := dropCopy(ctx, s); err != nil {
+	st := s.Store.State()
+	s.SetStep("removing an earlier copy")
+	if err := copyschema.DropCopy(ctx, s); err != nil {
 		return err
 	}
-	var p pair
-	defer func() { p.close() }()
+	var p connect.Pair
+	defer func() { p.Close() }()
 	var err error
-	if p.source, err = s.source.connect(ctx); err != nil {
+	if p.Source, err = s.Source.Connect(ctx); err != nil {
 		return err
 	}
-	if err := releaseSource(ctx, p.source, st); err != nil {
+	if err := follow.DropSlotAndPublication(ctx, p.Source, st); err != nil {
 		return err
 	}
-	s.setStep("creating the database and the roles")
-	if err := createDatabase(ctx, p.source, s.host.local(), st.name()); isPermanent(err) {
-		return &giveUp{err.Error()}
+	s.SetStep("creating the database and the roles")
+	if err := copyschema.CreateDatabase(ctx, p.Source, s.Member.Server(), st.Name()); report.IsPermanent(err) {
+		return &state.PermanentError{Reason: err.Error()}
 	} else if err != nil {
 		return err
 	}
 	// The copy runs under its final name, on which extensions and functions may depend.
-	if err := placeDatabase(ctx, s); err != nil {
+	if err := copyschema.PlaceDatabase(ctx, s); err != nil {
 		return err
 	}
-	if p.target, err = s.host.connect(ctx, st.Database, nil); err != nil {
+	if p.Target, err = s.Member.Connect(ctx, st.Database, nil); err != nil {
 		return err
 	}
-	t := &transfer{Spec: st.Spec, pair: p, source: s.source, target: s.host.local(), dir: s.host.scratchDir(), publication: st.name(), setStep: s.setStep,
-		prepare: func(ctx context.Context) error { return a.preparer.prepare(ctx, p) }}
+	t := &transfer.Transfer{Spec: st.Spec, Pair: p, Source: s.Source, Target: s.Member.Server(), Dir: s.Member.ScratchDir(), Publication: st.Name(), SetStep: s.SetStep,
+		Prepare: func(ctx context.Context) error { return a.preparer.Prepare(ctx, p) }}
 	if err := a.fill(ctx, t); err != nil {
-		return t.afterFailure(ctx, err)
+		return t.AfterFailure(ctx, err)
 	}
 	return nil
 }
 
 // fill runs the transfer, and ends the phase.
-func (a *attempt) fill(ctx context.Context, t *transfer) (err error) {
+func (a *attempt) fill(ctx context.Context, t *transfer.Transfer) (err error) {
 	s := a.session
-	st := s.store.state()
-	if t.in, err = s.host.programs(ctx); err != nil {
+	st := s.Store.State()
+	if t.Programs, err = s.Member.Programs(ctx); err != nil {
 		return err
 	}
-	defer os.RemoveAll(t.dir) //nolint:errcheck // the next attempt or agent tries again
-	if err := makeScratchDir(t.in, t.dir); err != nil {
+	defer os.RemoveAll(t.Dir) //nolint:errcheck // the next attempt or agent tries again
+	if err := connect.MakeScratchDir(t.Programs, t.Dir); err != nil {
 		return fmt.Errorf("create a directory for the dump: %w", err)
 	}
-	if err := t.readSourceSchema(ctx); err != nil {
+	if err := t.ReadSourceSchema(ctx); err != nil {
 		return err
 	}
-	var snap snapshot
+	var snap connect.Snapshot
 	if !st.Offline {
-		s.setStep("creating the publication")
-		if err := publish(ctx, t.pair.source, st.name()); err != nil {
+		s.SetStep("creating the publication")
+		if err := follow.Publish(ctx, t.Pair.Source, st.Name()); err != nil {
 			return fmt.Errorf("create the publication: %w", err)
 		}
-		s.setStep("creating the slot, which waits for the source's open transactions")
-		if snap, err = s.source.createSlot(ctx, ident(st.name())); err != nil {
+		s.SetStep("creating the slot, which waits for the source's open transactions")
+		if snap, err = s.Source.CreateSlot(ctx, pgsql.Ident(st.Name())); err != nil {
 			return err
 		}
 	}
-	s.recovered()
-	defer a.monitor.watch(ctx, nil)()
-	o, err := t.run(ctx, snap)
+	s.Recovered()
+	defer a.monitor.Watch(ctx, nil)()
+	o, err := t.Run(ctx, snap)
 	if err != nil {
 		return err
 	}
-	s.setStep("gathering statistics")
-	failed, err := analyze(ctx, t.pair.target, t.target, t.Spec)
+	s.SetStep("gathering statistics")
+	failed, err := copyrows.Analyze(ctx, t.Pair.Target, t.Target, t.Spec)
 	if err != nil {
 		return err
 	}
-	if err := s.store.setDurable(ctx, snap.lsn); err != nil {
+	if err := s.Store.SetDurable(ctx, snap.LSN); err != nil {
 		return err
 	}
-	r := Report{Notes: o.notes}
-	r.note("ANALYZE failed for these tables; run it after the cutover", failed)
-	return s.store.update(ctx, func(st *state) {
-		st.Phase, st.Baseline, st.Notes = st.waitingPhase(), o.baseline, union(st.Notes, r.Notes)
+	r := report.Report{Notes: o.Notes}
+	r.AddNote("ANALYZE failed for these tables; run it after the cutover", failed)
+	return s.Store.Update(ctx, func(st *state.State) {
+		st.Phase, st.Baseline, st.Notes = st.WaitingPhase(), o.Baseline, pgsql.Union(st.Notes, r.Notes)
 	})
 }
 
 // awaitCutover keeps the copy current and runs jobs until the phase changes.
 func (a *attempt) awaitCutover(ctx context.Context) error {
 	s := a.session
-	if err := placeDatabase(ctx, s); err != nil {
+	if err := copyschema.PlaceDatabase(ctx, s); err != nil {
 		return err
 	}
 	var background sync.WaitGroup
 	defer background.Wait()
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	st := s.store.state()
-	rel, err := startFollowing(ctx, s, &background, end)
+	st := s.Store.State()
+	rel, err := follow.Start(ctx, s, &background, end)
 	if err != nil {
 		return err
 	}
-	defer a.monitor.watch(ctx, rel)()
-	s.setStep("")
-	s.recovered()
-	for s.store.state().Phase == st.Phase {
+	defer a.monitor.Watch(ctx, rel)()
+	s.SetStep("")
+	s.Recovered()
+	for s.Store.State().Phase == st.Phase {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -187,20 +204,20 @@ const verificationLifetime = 30 * time.Minute
 func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 	s := a.session
 	a.verified = verification{}
-	pairs, closeAll, err := a.cutover.openPairs(ctx, q.AllowSuperusers)
+	pairs, closeAll, err := a.cutover.OpenPairs(ctx, q.AllowSuperusers)
 	if err != nil {
 		return err
 	}
 	defer closeAll()
-	s.setStep("checking the source")
-	if err := a.cutover.checkBlockers(ctx, pairs[0]); err != nil {
+	s.SetStep("checking the source")
+	if err := a.cutover.CheckBlockers(ctx, pairs[0]); err != nil {
 		return err
 	}
-	if rel := a.monitor.currentRelay(); rel != nil { // an offline import compares its tables after writes stop
-		if result.Tables, err = verifyStreamed(ctx, s, pairs, rel); err != nil {
+	if rel := a.monitor.Relay(); rel != nil { // an offline import compares its tables after writes stop
+		if result.Tables, err = compare.ReplicatedTables(ctx, s, pairs, rel); err != nil {
 			return err
 		}
-		if _, err := syncRest(ctx, s, pairs, "ahead of the cutover"); err != nil {
+		if _, err := copyrows.SyncUnreplicated(ctx, s, pairs, "ahead of the cutover"); err != nil {
 			return err
 		}
 	}
@@ -212,17 +229,17 @@ func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error {
 	verified := a.verified
 	if a.verified = (verification{}); verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
-		return refuse("the comparison is out of date: run `holdfast import cutover` again")
+		return report.Refuse("the comparison is out of date: run `holdfast import cutover` again")
 	}
 	timeout := cmp.Or(q.Timeout, DefaultTimeout)
-	if a.session.store.state().Offline {
+	if a.session.Store.State().Offline {
 		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
 	}
-	outcome, err := a.cutover.run(ctx, a.monitor.currentRelay(), timeout, q.AllowSuperusers)
-	result.Reopened = outcome.reopened
+	outcome, err := a.cutover.Run(ctx, a.monitor.Relay(), timeout, q.AllowSuperusers)
+	result.Reopened = outcome.Reopened
 	if err != nil {
 		return err
 	}
-	result.Tables, result.GapMS = verified.tables+outcome.tables, outcome.gapMS
+	result.Tables, result.GapMS = verified.tables+outcome.Tables, outcome.GapMS
 	return nil
 }

@@ -11,7 +11,13 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/relay"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/catalog"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/relay"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -23,16 +29,16 @@ var (
 const retainedWALAlarm = 1 << 30
 
 // knownState prefers the latest session's state, which is known to be durable.
-func (r *Runner) knownState(ctx context.Context) (state, error) {
+func (r *Runner) knownState(ctx context.Context) (state.State, error) {
 	r.mu.Lock()
 	latest := r.attempt
 	r.mu.Unlock()
 	if latest != nil {
-		return latest.session.store.state(), nil
+		return latest.session.Store.State(), nil
 	}
 	st, err := r.readState(ctx)
-	if st.Phase == PhaseCleanup { // a failover could still undo it
-		st.Phase = PhaseCutover
+	if st.Phase == state.PhaseCleanup { // a failover could still undo it
+		st.Phase = state.PhaseCutover
 	}
 	return st, err
 }
@@ -42,7 +48,7 @@ type activity struct {
 	step     string
 	err      error
 	relay    *relay.Status
-	observed *observation
+	observed *follow.Observation
 }
 
 // activity contacts the source only if observe is set.
@@ -51,10 +57,10 @@ func (r *Runner) activity(observe bool) (a activity, latest *attempt) {
 	latest = r.attempt
 	r.mu.Unlock()
 	if latest != nil {
-		if a.observed = latest.monitor.lastObservation(); observe {
-			a.observed = latest.monitor.observe(true)
+		if a.observed = latest.monitor.Latest(); observe {
+			a.observed = latest.monitor.Observe(true)
 		}
-		if rel := latest.monitor.currentRelay(); rel != nil {
+		if rel := latest.monitor.Relay(); rel != nil {
 			a.relay = new(rel.Status())
 		}
 	}
@@ -78,16 +84,16 @@ func (r *Runner) status(ctx context.Context, observe bool) (Status, error) {
 	if !st.Phase.Active() && !st.Phase.Opened() {
 		return status, nil
 	}
-	admin, err := r.local.connect(ctx, "postgres", nil)
+	admin, err := r.local.Connect(ctx, "postgres", nil)
 	if err != nil {
 		return status, err
 	}
-	defer closeConn(admin)
-	if st.Phase == PhaseCopying { // the database may vanish while it is measured
-		status.CopiedBytes, _ = value[*int64](ctx, admin, "SELECT (SELECT pg_database_size(oid) FROM pg_database WHERE oid = $1)", st.PlacedOID)
-		status.DumpBytes = new(dirSize(r.local.scratchDir()))
+	defer pgsql.Close(admin)
+	if st.Phase == state.PhaseCopying { // the database may vanish while it is measured
+		status.CopiedBytes, _ = pgsql.Value[*int64](ctx, admin, "SELECT (SELECT pg_database_size(oid) FROM pg_database WHERE oid = $1)", st.PlacedOID)
+		status.DumpBytes = new(dirSize(r.local.ScratchDir()))
 	}
-	status.RolesWithoutPassword, err = rolesWithoutPassword(ctx, admin, st.Logins)
+	status.RolesWithoutPassword, err = roles.WithoutPassword(ctx, admin, st.Logins)
 	return status, err
 }
 
@@ -105,15 +111,15 @@ func dirSize(dir string) (size int64) {
 }
 
 // describe decides what status shows.
-func describe(st state, a activity) Status {
-	s := Status{Version: formatVersion, Phase: st.Phase}
-	if st.Phase == PhaseNone {
+func describe(st state.State, a activity) Status {
+	s := Status{Version: state.FormatVersion, Phase: st.Phase}
+	if st.Phase == state.PhaseNone {
 		return s
 	}
 	s.Step, s.Source, s.Database, s.Offline, s.Started = a.step, st.Source.String(), st.Database, st.Offline, st.Started
 	s.SourceBytes, s.Restarted, s.Error, s.CleanupSQL = st.SourceBytes, st.Restarted, st.Failure, st.Leftovers
 	if st.Fence != nil {
-		s.ReopenSQL = st.Fence.reopenStatements(st.Source.Params["dbname"])
+		s.ReopenSQL = st.Fence.ReopenStatements(st.Source.Params["dbname"])
 		if st.ClosedLimit > 0 { // they run in the closed database
 			s.ReopenSQL = append([]string{"SET default_transaction_read_only = off"}, s.ReopenSQL...)
 		}
@@ -121,26 +127,26 @@ func describe(st state, a activity) Status {
 	if st.Phase.Opened() {
 		s.Opened = st.Opened
 	}
-	if st.Phase.Opened() || st.Phase.Active() && st.Phase != PhaseAborting {
+	if st.Phase.Opened() || st.Phase.Active() && st.Phase != state.PhaseAborting {
 		s.Notes = st.Notes
-		if missing := st.Baseline.missing(); len(missing) > 0 {
-			s.Notes = union(s.Notes, []string{missingNote(missing)})
+		if missing := st.Baseline.Missing(); len(missing) > 0 {
+			s.Notes = pgsql.Union(s.Notes, []string{catalog.MissingNote(missing)})
 		}
 	}
 	if len(st.KeptRoles) > 0 {
-		s.Notes = []string{"These roles of the import have objects or privileges in other databases, so they stay, without a login or memberships: " + list(st.KeptRoles) + "."}
+		s.Notes = []string{"These roles of the import have objects or privileges in other databases, so they stay, without a login or memberships: " + pgsql.List(st.KeptRoles) + "."}
 	}
 	if !st.Phase.Active() {
 		return s
 	}
 	errs := []error{a.err}
 	if o := a.observed; o != nil {
-		s.LagBytes, s.LagSeconds, s.RetainedWALBytes = o.lagBytes, o.lagSeconds, o.retained
-		errs = append(errs, o.err)
+		s.LagBytes, s.LagSeconds, s.RetainedWALBytes = o.LagBytes, o.LagSeconds, o.Retained
+		errs = append(errs, o.Err)
 	}
 	if a.relay != nil {
-		if e, ok := errors.AsType[*applyError](a.relay.Failure); ok {
-			s.ApplyError = e.text
+		if e, ok := errors.AsType[*follow.ApplyError](a.relay.Failure); ok {
+			s.ApplyError = e.Text
 		} else {
 			errs = append(errs, a.relay.Failure)
 		}
@@ -148,27 +154,27 @@ func describe(st state, a activity) Status {
 	if err := cmp.Or(errs...); err != nil {
 		s.Error = err.Error()
 	}
-	if st.Phase == st.waitingPhase() {
+	if st.Phase == st.WaitingPhase() {
 		s.Blockers = blockers(st, a, s.Error != "" || s.ApplyError != "")
 		s.Ready = len(s.Blockers) == 0
 	}
 	return s
 }
 
-func blockers(st state, a activity, failing bool) (reasons []string) {
+func blockers(st state.State, a activity, failing bool) (reasons []string) {
 	switch {
 	case failing:
 		reasons = append(reasons, "the import has an error")
 	case a.observed == nil || !st.Offline && (a.relay == nil || !a.relay.Streaming):
 		reasons = append(reasons, "the import is connecting to the source")
-	case !a.observed.caughtUp:
-		reasons = append(reasons, fmt.Sprintf("the target is more than %s behind", readyLag))
+	case !a.observed.CaughtUp:
+		reasons = append(reasons, fmt.Sprintf("the target is more than %s behind", follow.ReadyLag))
 	}
 	if a.observed != nil {
-		reasons = append(reasons, a.observed.blockers...)
+		reasons = append(reasons, a.observed.Blockers...)
 	}
 	if len(st.Mismatch) > 0 {
-		reasons = append(reasons, mismatch(st.Mismatch).Error())
+		reasons = append(reasons, report.Mismatch(st.Mismatch).Error())
 	}
 	return reasons
 }
@@ -176,11 +182,11 @@ func blockers(st state, a activity, failing bool) (reasons []string) {
 func (r *Runner) raiseAlarms() {
 	var failing, wal string
 	if a, latest := r.activity(false); latest != nil {
-		st := latest.session.store.state()
+		st := latest.session.Store.State()
 		st.Baseline = nil // not needed, and possibly large
 		status := describe(st, a)
 		if len(st.Mismatch) > 0 && st.Phase.Active() {
-			status.Error = cmp.Or(status.Error, mismatch(st.Mismatch).Error())
+			status.Error = cmp.Or(status.Error, report.Mismatch(st.Mismatch).Error())
 		}
 		if text := cmp.Or(status.ApplyError, status.Error); text != "" {
 			failing = fmt.Sprintf("the import into %s (%s): %s; see `holdfast import status`", st.Database, st.Phase, text)

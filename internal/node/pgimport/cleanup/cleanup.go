@@ -1,0 +1,140 @@
+package cleanup
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/copyschema"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+)
+
+// leaveSource removes the import's objects from the source. It returns the statements that it could
+// not run, if it may give up.
+func leaveSource(ctx context.Context, s *session.Session, reopen bool) (leftovers []string, err error) {
+	st := s.Store.State()
+	if reopen && st.Fence != nil {
+		leftovers = st.Fence.ReopenStatements(s.Source.Database())
+	}
+	if !st.Offline {
+		leftovers = append(leftovers, follow.DropSlotSQL(st.Name()), follow.DropPublicationSQL(st.Name()))
+	}
+	if len(leftovers) == 0 || st.Cluster != s.Member.Cluster {
+		return leftovers, nil
+	}
+	if reopen {
+		err = cutover.ReopenSource(ctx, s)
+	}
+	var c *pgx.Conn
+	if err == nil {
+		s.SetStep("dropping the slot and the publication")
+		c, err = s.Source.ConnectPastFence(ctx)
+	}
+	if err == nil {
+		defer pgsql.Close(c)
+		err = follow.DropSlotAndPublication(ctx, c, st)
+	}
+	switch {
+	case err != nil && st.Forced && ctx.Err() == nil:
+		return leftovers, nil
+	case err != nil:
+		return nil, err
+	case !st.Offline && !st.Unpublished && c.Config().Database != s.Source.Database():
+		return []string{follow.DropPublicationSQL(st.Name())}, nil
+	}
+	return nil, nil
+}
+
+// AfterCutover follows a cutover. The source stays closed.
+func AfterCutover(ctx context.Context, s *session.Session) error {
+	s.SetStep("dropping the subscription")
+	if err := follow.Unsubscribe(ctx, s); err != nil {
+		return err
+	}
+	if err := resumeCronJobs(ctx, s); err != nil {
+		return err
+	}
+	leftovers, err := leaveSource(ctx, s, false)
+	if err != nil {
+		return err
+	}
+	admin, err := s.Member.Connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(admin)
+	replaced := s.Store.State().ReplacedName()
+	old, err := copyschema.FindOccupant(ctx, s.Member, admin, replaced)
+	if err == nil && old.Empty {
+		err = pgsql.Exec(ctx, admin, "DROP DATABASE "+pgsql.Ident(replaced)+" WITH (FORCE)")
+	}
+	if err != nil {
+		return err
+	}
+	return s.Store.Update(ctx, func(st *state.State) {
+		if st.Leftovers = leftovers; old.OID != 0 && !old.Empty {
+			st.Notes = append(slices.Clone(st.Notes), "The replaced database is no longer empty, and is kept as "+replaced+".")
+		}
+		st.Finish(state.PhaseDone)
+	})
+}
+
+// Abort aborts. It cleans the source before the target, because the source is in use.
+func Abort(ctx context.Context, s *session.Session) error {
+	s.SetStep("dropping the subscription")
+	if err := follow.Unsubscribe(ctx, s); err != nil {
+		return err
+	}
+	leftovers, err := leaveSource(ctx, s, true)
+	if err != nil {
+		return err
+	}
+	s.SetStep("dropping the copy")
+	if err := copyschema.DropCopy(ctx, s); err != nil {
+		return err
+	}
+	admin, err := s.Member.Connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(admin)
+	kept, err := roles.Drop(ctx, admin, s.Store.State().Roles)
+	if err != nil {
+		return err
+	}
+	return s.Store.Update(ctx, func(st *state.State) {
+		st.Leftovers, st.Fence, st.Roles, st.KeptRoles = leftovers, nil, nil, kept
+		if st.Finish(state.PhaseAborted); st.Failure != "" {
+			st.Phase = state.PhaseFailed
+		}
+	})
+}
+
+// resumeCronJobs points the jobs at the open target.
+func resumeCronJobs(ctx context.Context, s *session.Session) error {
+	st := s.Store.State()
+	jobs := slices.Concat(st.CronJobs, st.IdleCronJobs)
+	if len(jobs) == 0 {
+		return nil
+	}
+	c, err := s.Member.Connect(ctx, st.Database, nil)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(c)
+	// The extension's own trigger tells its scheduler.
+	if err := pgsql.Exec(ctx, c, "SET session_replication_role = origin"); err != nil {
+		return err
+	}
+	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
+		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs); err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable {
+		return err
+	}
+	return s.Store.Update(ctx, func(st *state.State) { st.CronJobs, st.IdleCronJobs = nil, nil })
+}

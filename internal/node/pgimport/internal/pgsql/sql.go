@@ -1,0 +1,168 @@
+package pgsql
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+)
+
+func Ident(name string) string { return pgx.Identifier{name}.Sanitize() }
+
+// Literal needs standard_conforming_strings, which every session sets.
+func Literal(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+
+var (
+	QuotedName = regexp.MustCompile(`"(?:[^"]|"")*"`)
+	plainName  = regexp.MustCompile(`^"[a-z_][a-z0-9_]*"$`)
+)
+
+// Pretty removes the quotes that people do not need from the names in s.
+func Pretty(s string) string {
+	return QuotedName.ReplaceAllStringFunc(s, func(name string) string {
+		if plainName.MatchString(name) {
+			return name[1 : len(name)-1]
+		}
+		return name
+	})
+}
+
+func List(names []string) string { return Pretty(strings.Join(names, ", ")) }
+
+// ShortList is list for messages that need not be complete.
+func ShortList(names []string) string {
+	const most = 10
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", List(names[:most]), len(names)-most)
+	}
+	return List(names)
+}
+
+// SetListSQL stores names in a setting of the session, from which a query reads them as an array.
+func SetListSQL(setting string, names []string) string {
+	literals := make([]string, len(names))
+	for i, name := range names {
+		literals[i] = Literal(name)
+	}
+	return "SELECT set_config(" + Literal(setting) + ", ARRAY[" + strings.Join(literals, ", ") + "]::text[]::text, false)"
+}
+
+// Union appends the items of b that a lacks.
+func Union(a, b []string) []string {
+	return append(slices.Clone(a), slices.DeleteFunc(slices.Clone(b), func(item string) bool { return slices.Contains(a, item) })...)
+}
+
+func Exec(ctx context.Context, c *pgx.Conn, statements ...string) error {
+	for _, sql := range statements {
+		if err := c.PgConn().Exec(ctx, sql).Close(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func Column[T any](ctx context.Context, c *pgx.Conn, sql string, args ...any) ([]T, error) {
+	rows, _ := c.Query(ctx, sql, args...) // CollectRows returns the error
+	return pgx.CollectRows(rows, pgx.RowTo[T])
+}
+
+func Value[T any](ctx context.Context, c *pgx.Conn, sql string, args ...any) (v T, err error) {
+	err = c.QueryRow(ctx, sql, args...).Scan(&v)
+	return v, err
+}
+
+// Records maps each row's columns to the fields of T by name.
+func Records[T any](ctx context.Context, c *pgx.Conn, sql string, args ...any) ([]T, error) {
+	return Column[T](ctx, c, "SELECT to_json(q) FROM ("+sql+") q", args...)
+}
+
+func Record[T any](ctx context.Context, c *pgx.Conn, sql string, args ...any) (T, error) {
+	return Value[T](ctx, c, "SELECT to_json(q) FROM ("+sql+") q", args...)
+}
+
+func QueryLSN(ctx context.Context, c *pgx.Conn, expression string) (wal.LSN, error) {
+	text, err := Value[string](ctx, c, "SELECT "+expression+"::text")
+	if err != nil {
+		return 0, err
+	}
+	return wal.ParseLSN(text)
+}
+
+// Close closes c, which may be nil, without waiting for a hung server.
+func Close(c *pgx.Conn) {
+	if c == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+	defer cancel()
+	_ = c.Close(ctx)
+}
+
+// MajorSQL is the server's major version.
+const MajorSQL = `current_setting('server_version_num')::int / 10000`
+
+var RepeatableRead = pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
+
+const BeginSnapshotSQL = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+
+func UseSnapshot(ctx context.Context, c *pgx.Conn, name string) error {
+	return Exec(ctx, c, BeginSnapshotSQL+"; SET TRANSACTION SNAPSHOT "+Literal(name))
+}
+
+// SQLSTATE codes.
+const (
+	InvalidBytes          = "22021"
+	InsufficientPrivilege = "42501"
+	UndefinedTable        = "42P01"
+	TooManyConnections    = "53300"
+	UndefinedFile         = "58P01"
+	InternalError         = "XX000" // Neon's proxy gives every failed login this code
+)
+
+func SQLState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code
+	}
+	return ""
+}
+
+func RefusedByServer(err error) bool { return SQLState(err) != "" }
+
+// IsUndefined reports whether a statement named an object that does not exist.
+func IsUndefined(err error) bool {
+	return slices.Contains([]string{UndefinedTable, "42883", "42704", "42703", "3F000"}, SQLState(err))
+}
+
+// HasClass reports whether err has an SQLSTATE that begins with one of the prefixes.
+func HasClass(err error, prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(SQLState(err), p) })
+}
+
+// DescribeError adds a server's details, which name the row or the function.
+func DescribeError(err error) string {
+	text := err.Error()
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		for _, more := range []string{e.Detail, e.Hint, e.Where} {
+			if more != "" {
+				text += "; " + Shorten(strings.TrimSuffix(more, "."))
+			}
+		}
+	}
+	return text
+}
+
+func Shorten(text string) string {
+	const most = 300
+	if runes := []rune(strings.Join(strings.Fields(text), " ")); len(runes) > most {
+		return string(runes[:most]) + "…"
+	}
+	return strings.Join(strings.Fields(text), " ")
+}

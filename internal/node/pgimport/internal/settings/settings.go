@@ -1,0 +1,134 @@
+package settings
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+)
+
+// This file gives the target the database's settings. They apply from the start, because indexes,
+// constraints, generated columns and materialized views can depend on them.
+
+// Names are the settings that roles and databases can have on the target, in lower case.
+type Names []string
+
+func ReadNames(ctx context.Context, target *pgx.Conn) (Names, error) {
+	return pgsql.Column[string](ctx, target, `SELECT lower(name) FROM pg_settings WHERE context IN ('user', 'superuser')
+		AND name NOT IN ('default_tablespace', 'temp_tablespaces') UNION ALL SELECT 'role'`)
+}
+
+func (known Names) Accepts(setting string) bool {
+	name, _, _ := strings.Cut(setting, "=")
+	return strings.Contains(name, ".") || slices.Contains(known, strings.ToLower(name))
+}
+
+func (known Names) Filter(settings []string) []string {
+	return slices.DeleteFunc(slices.Clone(settings), func(s string) bool { return !known.Accepts(s) })
+}
+
+var listItem = regexp.MustCompile(`"((?:[^"]|"")*)"|[^\s,]+`)
+
+// SplitList splits a value such as that of search_path.
+func SplitList(text string) (items []string) {
+	for _, m := range listItem.FindAllStringSubmatch(text, -1) {
+		if m[0][0] == '"' {
+			m[0] = strings.ReplaceAll(m[1], `""`, `"`)
+		}
+		items = append(items, m[0])
+	}
+	return items
+}
+
+// Statements turns stored name=value pairs into statements, as pg_dump does.
+func Statements(alter string, settings []string) (statements []string) {
+	for _, setting := range settings {
+		name, text, _ := strings.Cut(setting, "=")
+		statements = append(statements, alter+" SET "+pgsql.Ident(name)+" = "+Value(name, text))
+	}
+	return statements
+}
+
+func Value(name, text string) string {
+	if name != "search_path" && !strings.HasSuffix(name, "_preload_libraries") {
+		return pgsql.Literal(text)
+	}
+	items := SplitList(text) // Postgres quotes each item itself
+	for i, item := range items {
+		items[i] = pgsql.Literal(item)
+	}
+	return cmp.Or(strings.Join(items, ", "), "''")
+}
+
+// resultSettings change what a query returns.
+var resultSettings = []string{"TimeZone", "timezone_abbreviations", "DateStyle", "IntervalStyle", "search_path", "default_text_search_config", "lc_monetary",
+	"lc_numeric", "lc_time", "extra_float_digits", "bytea_output", "xmlbinary", "xmloption", "array_nulls", "transform_null_equals",
+	"standard_conforming_strings", "default_transaction_isolation", "backslash_quote", "gin_fuzzy_search_limit", "lo_compat_privileges"}
+
+// DatabaseDefaultsSQL undoes connect.SessionSettings for one transaction, where that cannot change how rows are read in.
+const DatabaseDefaultsSQL = `SET LOCAL TimeZone TO DEFAULT; SET LOCAL DateStyle TO DEFAULT; SET LOCAL IntervalStyle TO DEFAULT;
+SET LOCAL extra_float_digits TO DEFAULT; SET LOCAL bytea_output TO DEFAULT; SET LOCAL quote_all_identifiers = off`
+
+// ownScopesSQL selects the rows of pg_db_role_setting that apply to this session.
+const ownScopesSQL = `setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
+	AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))`
+
+// ServerDefaults returns the resultSettings of the server, except those that this session's role or database hides.
+func ServerDefaults(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
+	return pgsql.Value[map[string]string](ctx, c, `SELECT coalesce(json_object_agg(name, reset_val), '{}') FROM pg_settings WHERE name = ANY ($1::text[]) AND name NOT IN (
+		SELECT split_part(unnest(setconfig), '=', 1) FROM pg_db_role_setting WHERE (setrole, setdatabase) <> (0::oid, 0::oid)
+		AND `+ownScopesSQL+`)`, resultSettings)
+}
+
+// ChangedDefaults returns the source's values that would give other results than the target's.
+func ChangedDefaults(source, target map[string]string) (settings []string) {
+	normal := func(text string) string {
+		switch text = strings.ToLower(strings.NewReplacer("-8", "8", " ", "").Replace(text)); text {
+		case "etc/utc", "gmt", "etc/gmt":
+			return "utc"
+		case "posix", "c.utf8":
+			return "c"
+		}
+		return text
+	}
+	for _, name := range slices.Sorted(maps.Keys(source)) {
+		if normal(source[name]) != normal(target[name]) {
+			settings = append(settings, name+"="+source[name])
+		}
+	}
+	return settings
+}
+
+// OfRole returns what a role's sessions on the source get from the role and the database,
+// as far as it can change a result. Later items win.
+func OfRole(ctx context.Context, source *pgx.Conn, role string) ([]string, error) {
+	return pgsql.Column[string](ctx, source, `SELECT item FROM pg_db_role_setting, unnest(setconfig) item, split_part(item, '=', 1) name
+		WHERE setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = $1)) AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+		AND (name = ANY ($2::text[]) OR name LIKE '%.%') ORDER BY setrole <> 0, setdatabase <> 0`, role, resultSettings)
+}
+
+// ActAsSQL returns a statement that gives one transaction the settings of a role on the source.
+func ActAsSQL(ctx context.Context, source *pgx.Conn, role string) (string, error) {
+	defaults, err1 := ServerDefaults(ctx, source)
+	settings, err2 := OfRole(ctx, source, role)
+	// The target's session can be older than the custom settings of its database.
+	sql := DatabaseDefaultsSQL + `; SELECT set_config(name, substr(item, length(name) + 2), true) FROM pg_db_role_setting, unnest(setconfig) item, split_part(item, '=', 1) name
+		WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database()) AND name LIKE '%.%';
+		SET LOCAL search_path TO DEFAULT; SELECT NULL`
+	for _, setting := range append(ChangedDefaults(defaults, neutralDefaults), settings...) {
+		if name, text, _ := strings.Cut(setting, "="); name != "default_transaction_isolation" && name != "standard_conforming_strings" {
+			sql += ", pg_catalog.set_config(" + pgsql.Literal(name) + ", " + pgsql.Literal(text) + ", true)"
+		}
+	}
+	return sql, errors.Join(err1, err2)
+}
+
+// neutralDefaults spares a member the locales that behave like C.
+var neutralDefaults = map[string]string{"lc_monetary": "C", "lc_numeric": "C", "lc_time": "C"}

@@ -1,0 +1,185 @@
+package state
+
+import (
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/catalog"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+)
+
+// Phase is the stored position of an import. Scripts rely on these names.
+type Phase string
+
+// The phases. Each can be resumed from its beginning by any primary.
+const (
+	PhaseNone      Phase = "none"
+	PhaseCopying   Phase = "copying"
+	PhaseStreaming Phase = "streaming"
+	PhaseCopied    Phase = "copied"  // an offline import that waits for its cutover
+	PhaseCutover   Phase = "cutover" // the source may be closed, and the target is not open
+	PhaseCleanup   Phase = "cleanup" // the target is open
+	PhaseDone      Phase = "done"
+	PhaseAborting  Phase = "aborting"
+	PhaseAborted   Phase = "aborted"
+	PhaseFailed    Phase = "failed" // aborted by the agent
+)
+
+// Active reports whether the agent has work to do.
+func (p Phase) Active() bool {
+	return p != PhaseNone && p != PhaseDone && p != PhaseAborted && p != PhaseFailed
+}
+
+// Opened reports whether the cutover has happened.
+func (p Phase) Opened() bool { return p == PhaseCleanup || p == PhaseDone }
+
+// FormatVersion is the version of state, Request and Status.
+const FormatVersion = 1
+
+// Spec is what the user asked for.
+type Spec struct {
+	Source   conninfo.Info `json:"source"`
+	Database string        `json:"database"` // in this cluster
+	Offline  bool          `json:"offline,omitempty"`
+	Jobs     int           `json:"jobs"`
+
+	ExcludeSchemas []string `json:"exclude_schemas,omitempty"`
+}
+
+// State is stored in the cluster's postgres database, so it shares the WAL history of the imported rows.
+type State struct {
+	Version int       `json:"version"`
+	ID      string    `json:"id"`
+	Cluster string    `json:"cluster"` // a restored copy under another name must not touch the source
+	Phase   Phase     `json:"phase"`
+	Started time.Time `json:"started"`
+	Spec
+	Identity    string `json:"identity"` // of the source database
+	SourceBytes int64  `json:"source_bytes"`
+	// ClosedLimit is the connection limit of the closed source: 1 if there is no other way back in.
+	ClosedLimit int `json:"closed_limit,omitempty"`
+
+	Failures  int    `json:"failures,omitempty"` // copies that failed or lost their slot
+	Restarted string `json:"restarted,omitempty"`
+	Failure   string `json:"failure,omitempty"` // why the agent gave up
+
+	Roles       []string `json:"roles,omitempty"`        // created by this import
+	KeptRoles   []string `json:"kept_roles,omitempty"`   // those that an abort could not drop
+	Logins      []string `json:"logins,omitempty"`       // the source's roles that may log in with a password
+	PlacedOID   uint32   `json:"placed_oid,omitempty"`   // the copy, once it has its final name
+	ReplacedOID uint32   `json:"replaced_oid,omitempty"` // the empty database that had that name
+
+	// KeptSalts has, by role, the salts of the cluster's own passwords at the start. See roles.JudgePasswords.
+	KeptSalts map[string]string `json:"kept_salts,omitempty"`
+
+	Subscribed  bool `json:"subscribed,omitempty"`
+	Unpublished bool `json:"unpublished,omitempty"` // the cutover has dropped the publication
+
+	Baseline catalog.Baseline `json:"baseline,omitempty"`
+	Notes    []string         `json:"notes,omitempty"`
+	Mismatch []string         `json:"mismatch,omitempty"` // tables that failed the last comparison
+
+	Fence        *Fence    `json:"fence,omitempty"` // stored before the source is closed
+	Opened       time.Time `json:"opened,omitzero"`
+	CronJobs     []int64   `json:"cron_jobs,omitempty"`      // to activate once the target is open
+	IdleCronJobs []int64   `json:"idle_cron_jobs,omitempty"` // only to point at the target
+	Forced       bool      `json:"forced,omitempty"`         // finish even if the source cannot be cleaned
+	Leftovers    []string  `json:"leftovers,omitempty"`      // statements for the user to run on the source
+}
+
+// Name is that of the slot, publication, subscription, sessions and temporary database.
+func (s State) Name() string { return "holdfast_import_" + s.ID }
+
+func (s State) ReplacedName() string { return s.Name() + "_replaced" }
+
+// WaitingPhase is the phase between the copy and the cutover.
+func (s State) WaitingPhase() Phase {
+	if s.Offline {
+		return PhaseCopied
+	}
+	return PhaseStreaming
+}
+
+// Finish enters a final phase and forgets the credentials.
+func (s *State) Finish(phase Phase) {
+	s.Phase, s.Source.Password, s.Source.Files, s.Baseline = phase, "", nil, nil
+}
+
+// Revision counts the additions to FormatVersion that older agents would silently ignore.
+const Revision = 1
+
+// MarkOpen enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
+func (s *State) MarkOpen(activeJobs, idleJobs []int64) {
+	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, activeJobs, idleJobs, time.Now().UTC().Truncate(time.Second)
+	if missing := s.Baseline.Missing(); len(missing) > 0 {
+		s.Notes = pgsql.Union(s.Notes, []string{catalog.MissingNote(missing)})
+	}
+	s.Baseline = nil
+}
+
+// AfterAbort returns the state after an abort. It never leads to dropping a database that was opened.
+func (s State) AfterAbort(force bool) (State, error) {
+	switch {
+	case s.Phase == PhaseCleanup && force:
+		s.Forced = true
+	case s.Phase.Opened():
+		return s, report.Refuse("the cutover is done and database %s may have new writes, so nothing was changed; `holdfast import status` shows how to go back", s.Database)
+	case s.Phase.Active():
+		s.Phase, s.Forced, s.Failure = PhaseAborting, s.Forced || force, ""
+	case s.Phase == PhaseFailed:
+		s.Phase, s.Failure = PhaseAborted, ""
+	}
+	return s, nil
+}
+
+// maxFailures keeps an import that cannot succeed from dumping the source again and again.
+const maxFailures = 3
+
+func (s *State) Restart(reason string) {
+	if s.Phase == PhaseCutover || s.Phase.Opened() { // the source must be reopened first, or is no longer needed
+		return
+	}
+	s.Phase, s.Restarted, s.Baseline, s.Mismatch, s.Subscribed = PhaseCopying, reason, nil, nil, false
+	if s.Failures++; s.Failures >= maxFailures {
+		s.Phase, s.Failure = PhaseAborting, fmt.Sprintf("gave up after %d attempts: %s", s.Failures, reason)
+	}
+}
+
+// RestartError is an error after which the copy must be made again.
+type RestartError struct{ Reason string }
+
+func (e *RestartError) Error() string { return e.Reason }
+
+// PermanentError is an error that another attempt would repeat. It ends the import.
+type PermanentError struct{ Reason string }
+
+func (e *PermanentError) Error() string { return e.Reason }
+
+// Fence holds the source database's settings from before it was closed.
+type Fence struct {
+	ConnectionLimit int    `json:"connection_limit"`
+	ReadOnly        string `json:"read_only,omitempty"` // default_transaction_read_only, if the database sets it
+}
+
+func (f Fence) ReopenStatements(database string) []string {
+	alter := "ALTER DATABASE " + pgsql.Ident(database)
+	readOnly := alter + " RESET default_transaction_read_only"
+	if f.ReadOnly != "" {
+		readOnly = alter + " SET default_transaction_read_only = " + pgsql.Literal(f.ReadOnly)
+	}
+	return []string{fmt.Sprintf("%s CONNECTION LIMIT %d", alter, f.ConnectionLimit), readOnly}
+}
+
+// IsImportName matches what state.name returns.
+var IsImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
+
+func decodeState(document []byte) (s State, err error) {
+	if err = json.Unmarshal(document, &s); err == nil && s.Version != FormatVersion {
+		err = fmt.Errorf("it has format %d: upgrade holdfast on this node", s.Version)
+	}
+	return s, err
+}
