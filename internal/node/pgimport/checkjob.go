@@ -115,8 +115,11 @@ func (r *Runner) probeMembers(ctx context.Context, needs check.Needs) map[string
 				m = check.ProbeMember(ctx, r.local, needs)
 			} else if reply, err := r.host.Ask(ctx, name, Request{Version: state.FormatVersion, Op: OpProbe, Needs: &needs}); err != nil {
 				m.Error = err.Error()
-			} else if m = reply.Member; reply.Failure != nil {
-				m.Error = reply.Failure.Text
+			} else {
+				m = reply.Member
+				if reply.Failure != nil {
+					m.Error = reply.Failure.Text
+				}
 			}
 			mu.Lock()
 			defer mu.Unlock()

@@ -33,7 +33,8 @@ const (
 
 func (c Client) call(ctx context.Context, q Request) (r Reply, err error) {
 	q.Version = state.FormatVersion
-	if err = c.Agent.Call(ctx, http.MethodPost, Path, q, &r); err == nil && r.Failure != nil {
+	err = c.Agent.Call(ctx, http.MethodPost, Path, q, &r)
+	if err == nil && r.Failure != nil {
 		err = r.Failure
 	}
 	return r, err
@@ -45,7 +46,8 @@ func (c Client) await(ctx context.Context, done, stalled func(Reply) bool) (r Re
 	for progressed := time.Now(); ; {
 		next, err := c.call(ctx, Request{Op: OpProgress})
 		if err == nil {
-			if r = next; r.Status.Step != "" {
+			r = next
+			if r.Status.Step != "" {
 				c.Progress(r.Status.Step)
 			}
 			if done(r) {
@@ -177,10 +179,11 @@ func (c Cutover) Switch(ctx context.Context, timeout time.Duration) (Status, Job
 	}
 	// A session that has claimed the state has settled a commit of unknown outcome.
 	r, waitErr := c.await(context.WithoutCancel(ctx), func(r Reply) bool { return r.Settled && r.Status.Phase != state.PhaseCutover }, always)
+	sourceOpen := waitErr == nil && r.Status.ReopenSQL == nil || first.Job.Reopened
 	switch {
 	case waitErr == nil && r.Status.Phase.Opened():
 		return r.Status, Job{}, nil
-	case waitErr == nil && r.Status.ReopenSQL == nil || first.Job.Reopened:
+	case sourceOpen:
 		return r.Status, first.Job, fmt.Errorf("%w. The source accepts writes, and the target stays closed", err)
 	}
 	text := "Its outcome is unknown, and the source may be closed. The next primary opens one side: see `holdfast import status`"

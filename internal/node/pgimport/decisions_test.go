@@ -23,7 +23,8 @@ func TestReadyNeedsEverything(t *testing.T) {
 	}
 	for _, phase := range phases {
 		st, a := healthy()
-		if st.Phase = phase; describe(st, a).Ready != (phase == state.PhaseStreaming) {
+		st.Phase = phase
+		if describe(st, a).Ready != (phase == state.PhaseStreaming) {
 			t.Errorf("readiness in phase %s is wrong", phase)
 		}
 	}
@@ -39,7 +40,8 @@ func TestReadyNeedsEverything(t *testing.T) {
 		"mismatch":       func(st *state.State, _ *activity) { st.Mismatch = []string{"x"} },
 	} {
 		st, a := healthy()
-		if spoil(&st, &a); describe(st, a).Ready || len(describe(st, a).Blockers) == 0 {
+		spoil(&st, &a)
+		if describe(st, a).Ready || len(describe(st, a).Blockers) == 0 {
 			t.Errorf("%s: %+v", name, describe(st, a))
 		}
 	}

@@ -40,12 +40,14 @@ func (r *Runner) Serve(ctx context.Context, q Request) Reply {
 var errNoPrimary = errors.New("the cluster has no primary that accepts writes: see `holdfast status`")
 
 func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) {
-	switch v := r.host.View(); {
+	v := r.host.View()
+	primaryElsewhere := v.Primary != r.host.Self && v.Primary != ""
+	switch {
 	case q.Version != state.FormatVersion:
 		return reply, report.Refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
 	case q.Op == OpProbe && q.Needs != nil:
 		return Reply{Member: check.ProbeMember(ctx, r.local, *q.Needs)}, nil
-	case v.Primary != r.host.Self && v.Primary != "" && !q.Forwarded:
+	case primaryElsewhere && !q.Forwarded:
 		q.Forwarded = true
 		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {
 			err = fmt.Errorf("ask primary %s: %w", v.Primary, err)
@@ -121,7 +123,7 @@ func (r *Runner) rewrite(ctx context.Context, change func(state.State) (state.St
 	return st.Update(ctx, func(s *state.State) { *s = next })
 }
 
-func underWay(st state.State) error {
+func refuseInProgress(st state.State) error {
 	return report.Refuse("the import of %s into database %s is in phase %s: finish or abort it first", st.Source, st.Database, st.Phase)
 }
 
@@ -129,7 +131,8 @@ func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 	spec, onlyCheck := q.Spec, q.Op == OpCheck
 	spec.ExcludeSchemas = slices.Compact(slices.Sorted(slices.Values(spec.ExcludeSchemas)))
 	spec.Database = cmp.Or(spec.Database, spec.Source.Params["dbname"])
-	if spec.Jobs = min(spec.Jobs, MaxJobs); spec.Jobs <= 0 {
+	spec.Jobs = min(spec.Jobs, MaxJobs)
+	if spec.Jobs <= 0 {
 		spec.Jobs = min(max(runtime.NumCPU(), 2), 4)
 	}
 	switch st, err := r.readState(ctx); {
@@ -138,9 +141,9 @@ func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 	case spec.Source.Params == nil:
 		return nil, report.Refuse("the request names no source")
 	case st.Phase.Active() && onlyCheck:
-		return nil, underWay(st)
+		return nil, refuseInProgress(st)
 	case st.Phase.Active():
-		return nil, r.startAgain(ctx, st, spec)
+		return nil, r.repeatStart(ctx, st, spec)
 	}
 	found, err := r.awaitCheck(ctx, q.Token, spec)
 	if err != nil {
@@ -151,7 +154,7 @@ func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 	}
 	return &found.Report, r.rewrite(ctx, func(st state.State) (state.State, error) {
 		if st.Phase.Active() {
-			return st, underWay(st)
+			return st, refuseInProgress(st)
 		}
 		return state.State{Version: state.FormatVersion, ID: connect.NewID(), Cluster: r.host.Cluster, Phase: state.PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
 			Spec: spec, Identity: found.Identity, SourceBytes: found.Report.Bytes, ClosedLimit: found.ClosedLimit, Notes: found.Report.Notes,
@@ -159,11 +162,11 @@ func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 	})
 }
 
-// startAgain accepts a repeated start, which may bring a new address or password for the same source.
-func (r *Runner) startAgain(ctx context.Context, st state.State, spec state.Spec) error {
-	if spec.Database != st.Database || spec.Offline != st.Offline || !slices.Equal(spec.ExcludeSchemas, st.ExcludeSchemas) ||
-		spec.Source.Params["user"] != st.Source.Params["user"] {
-		return underWay(st)
+// repeatStart accepts a repeated start, which may bring a new address or password for the same source.
+func (r *Runner) repeatStart(ctx context.Context, st state.State, spec state.Spec) error {
+	sameOptions := spec.Database == st.Database && spec.Offline == st.Offline && slices.Equal(spec.ExcludeSchemas, st.ExcludeSchemas)
+	if !sameOptions || spec.Source.Params["user"] != st.Source.Params["user"] {
+		return refuseInProgress(st)
 	}
 	if !reflect.DeepEqual(spec.Source, st.Source) {
 		src, err := r.local.OpenSource(ctx, spec.Source, "holdfast_import_check")
@@ -173,8 +176,9 @@ func (r *Runner) startAgain(ctx context.Context, st state.State, spec state.Spec
 		defer src.Close()
 		src.Identity = st.Identity
 		c, err := src.ConnectPastFence(ctx)
-		if pgsql.Close(c); errors.Is(err, connect.ErrOtherSource) {
-			return underWay(st)
+		pgsql.Close(c)
+		if errors.Is(err, connect.ErrOtherSource) {
+			return refuseInProgress(st)
 		} else if err != nil {
 			return err
 		}
@@ -188,14 +192,15 @@ func (r *Runner) startAgain(ctx context.Context, st state.State, spec state.Spec
 		}
 	}
 	if st.Phase == state.PhaseAborting || st.Phase == state.PhaseCleanup {
-		return underWay(st)
+		return refuseInProgress(st)
 	}
 	return nil
 }
 
 func (r *Runner) abort(ctx context.Context, force bool) error {
 	st, err := r.readState(ctx)
-	if err != nil || st.Phase == state.PhaseNone || st.Phase == state.PhaseAborted {
+	nothingToAbort := st.Phase == state.PhaseNone || st.Phase == state.PhaseAborted
+	if err != nil || nothingToAbort {
 		return err
 	}
 	if _, err := st.AfterAbort(force); err != nil {
@@ -224,7 +229,8 @@ func (r *Runner) submit(ctx context.Context, q Request) error {
 	r.mu.Lock()
 	running := r.job
 	r.mu.Unlock()
-	if running.Running && (running.Op == OpSwitch || q.Op == OpSwitch) {
+	eitherSwitches := running.Op == OpSwitch || q.Op == OpSwitch
+	if running.Running && eitherSwitches {
 		return report.Refuse("another cutover is running: see `holdfast import status`")
 	}
 	r.cancel(running.Token) // a verification whose command may be gone
@@ -248,9 +254,10 @@ func (r *Runner) cancel(token string) {
 	}
 }
 
-// orInterrupted replaces an error that the end of ctx may have caused. A verdict stands.
+// orInterrupted replaces an error that the end of ctx may have caused. A Failure is kept.
 func orInterrupted(ctx context.Context, err error) error {
-	if _, verdict := errors.AsType[*report.Failure](err); err == nil || verdict || ctx.Err() == nil {
+	interrupted := err != nil && ctx.Err() != nil
+	if _, verdict := errors.AsType[*report.Failure](err); verdict || !interrupted {
 		return err
 	}
 	return fmt.Errorf("the cutover was interrupted: %w", context.Cause(ctx))
@@ -273,7 +280,8 @@ func (a *attempt) runJob(ctx context.Context, j job) {
 		err = a.switchOver(ctx, j.Request, &result)
 	}
 	err = orInterrupted(ctx, err)
-	if result.Running, result.Failure = false, report.FailureOf(err); err != nil {
+	result.Running, result.Failure = false, report.FailureOf(err)
+	if err != nil {
 		r.host.Log.Warn("import cutover failed", "err", err)
 	}
 	r.mu.Lock()

@@ -84,10 +84,12 @@ func (r *Runner) Run(ctx context.Context) {
 		v := r.host.View()
 		r.control.Lock()
 		r.ctx = ctx
-		if !alive || !v.Open || v.Epoch != r.epoch {
+		mayWork := alive && v.Open
+		if !mayWork || v.Epoch != r.epoch {
 			r.stopWorker()
 		}
-		if r.epoch = v.Epoch; alive && v.Open && r.stop == nil {
+		r.epoch = v.Epoch
+		if mayWork && r.stop == nil {
 			r.startWorker()
 		}
 		r.control.Unlock()
@@ -96,7 +98,7 @@ func (r *Runner) Run(ctx context.Context) {
 	}
 }
 
-// startWorker and stopWorker need r.control.
+// startWorker runs the import in the background. Its callers, and those of stopWorker, hold r.control.
 func (r *Runner) startWorker() {
 	ctx, cancel := context.WithCancel(r.ctx)
 	var worker sync.WaitGroup

@@ -228,7 +228,8 @@ func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 // switchOver needs a recent comparison with the same token, and uses it up.
 func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error {
 	verified := a.verified
-	if a.verified = (verification{}); verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
+	a.verified = verification{}
+	if verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
 		return report.Refuse("the comparison is out of date: run `holdfast import cutover` again")
 	}
 	timeout := cmp.Or(q.Timeout, DefaultTimeout)

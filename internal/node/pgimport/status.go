@@ -57,7 +57,8 @@ func (r *Runner) activity(observe bool) (a activity, latest *attempt) {
 	latest = r.attempt
 	r.mu.Unlock()
 	if latest != nil {
-		if a.observed = latest.monitor.Latest(); observe {
+		a.observed = latest.monitor.Latest()
+		if observe {
 			a.observed = latest.monitor.Observe(true)
 		}
 		if rel := latest.monitor.Relay(); rel != nil {
@@ -127,7 +128,8 @@ func describe(st state.State, a activity) Status {
 	if st.Phase.Opened() {
 		s.Opened = st.Opened
 	}
-	if st.Phase.Opened() || st.Phase.Active() && st.Phase != state.PhaseAborting {
+	keepsCopy := st.Phase.Opened() || st.Phase.Active() && st.Phase != state.PhaseAborting
+	if keepsCopy {
 		s.Notes = st.Notes
 		if missing := st.Baseline.Missing(); len(missing) > 0 {
 			s.Notes = pgsql.Union(s.Notes, []string{catalog.MissingNote(missing)})
@@ -162,10 +164,12 @@ func describe(st state.State, a activity) Status {
 }
 
 func blockers(st state.State, a activity, failing bool) (reasons []string) {
+	streaming := a.relay != nil && a.relay.Streaming
+	connected := a.observed != nil && (st.Offline || streaming)
 	switch {
 	case failing:
 		reasons = append(reasons, "the import has an error")
-	case a.observed == nil || !st.Offline && (a.relay == nil || !a.relay.Streaming):
+	case !connected:
 		reasons = append(reasons, "the import is connecting to the source")
 	case !a.observed.CaughtUp:
 		reasons = append(reasons, fmt.Sprintf("the target is more than %s behind", follow.ReadyLag))

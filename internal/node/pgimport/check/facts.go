@@ -161,7 +161,8 @@ func gather(ctx context.Context, h *connect.Member, src *connect.Source, spec st
 
 func (f *facts) readSource(ctx context.Context, src *connect.Source, spec state.Spec) (err error) {
 	var c, other *pgx.Conn
-	if c, f.connectErr = src.Connect(ctx); c == nil {
+	c, f.connectErr = src.Connect(ctx)
+	if c == nil {
 		return nil
 	}
 	defer pgsql.Close(c)
@@ -170,7 +171,8 @@ func (f *facts) readSource(ctx context.Context, src *connect.Source, spec state.
 			err = &report.ObstacleError{Obstacle: o}
 		}
 	}()
-	if f.source.Version, err = pgsql.Value[int](ctx, c, "SELECT current_setting('server_version_num')::int"); err != nil || f.source.Version/10000 < minSourceMajor {
+	f.source.Version, err = pgsql.Value[int](ctx, c, "SELECT current_setting('server_version_num')::int")
+	if err != nil || f.source.Version/10000 < minSourceMajor {
 		return err
 	}
 	if f.source, err = pgsql.Record[sourceFacts](ctx, c, sourceFactsSQL); err != nil {
@@ -253,7 +255,8 @@ func ProbeMember(ctx context.Context, h *connect.Member, needs Needs) (m MemberF
 	}
 	defer src.Close()
 	c, err := src.Connect(ctx)
-	if pgsql.Close(c); err != nil {
+	pgsql.Close(c)
+	if err != nil {
 		m.SourceError = err.Error()
 	}
 	return m

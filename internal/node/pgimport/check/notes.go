@@ -112,7 +112,8 @@ func describeHazards(r *report.Report, spec state.Spec, f facts) {
 	if h.Features.CommitTimes && !f.features.CommitTimes {
 		settings = append(settings, "track_commit_timestamp")
 	}
-	if own := slices.DeleteFunc(slices.Clone(h.Publications), state.IsImportName); len(own) > 0 && h.Features.Logical && !f.features.Logical {
+	losesLogical := h.Features.Logical && !f.features.Logical
+	if own := slices.DeleteFunc(slices.Clone(h.Publications), state.IsImportName); len(own) > 0 && losesLogical {
 		settings = append(settings, "wal_level=logical (for the publications "+strings.Join(own, " and ")+")")
 	}
 	r.AddNote("These features are on at the source and off here. If the application needs them, use `holdfast config set` and `holdfast restart --rolling` before the cutover", settings)
@@ -125,7 +126,8 @@ func describeRoles(r *report.Report, spec state.Spec, f facts) {
 	var kept, promoted, bypassing, unknown, supers, skipped []string
 	for _, role := range f.roles.Roles {
 		if slices.Contains(f.target.Roles, role.Name) {
-			if kept = append(kept, role.Name); !role.WasSuper && slices.Contains(f.target.Superusers, role.Name) {
+			kept = append(kept, role.Name)
+			if !role.WasSuper && slices.Contains(f.target.Superusers, role.Name) {
 				promoted = append(promoted, role.Name)
 			}
 			if !strings.Contains(role.Attributes, " BYPASSRLS") && slices.Contains(f.target.Bypassers, role.Name) {
@@ -168,7 +170,8 @@ func describeRoleGrants(r *report.Report, grants []undumped.Grant, roles []roles
 	}
 	var statements []string
 	for _, g := range grants {
-		if strings.Contains(attributes[g.Admin], " CREATEROLE") && attributes[g.Role] != "" && !catalog.IsProviderRole(g.Role) {
+		arrives := attributes[g.Role] != "" && !catalog.IsProviderRole(g.Role)
+		if arrives && strings.Contains(attributes[g.Admin], " CREATEROLE") {
 			statements = append(statements, g.SQL+";")
 		}
 	}
@@ -183,8 +186,9 @@ func describeRoleGrants(r *report.Report, grants []undumped.Grant, roles []roles
 func describeUnchecked(r *report.Report, spec state.Spec, f facts) {
 	names := slices.Clone(f.source.UncheckedDomains)
 	for route, tables := range f.routes {
+		copiedAgain := spec.Offline || route == catalog.CopiedAtCutover
 		for _, t := range tables {
-			if constraints := f.source.UncheckedTables[t.Name]; constraints != "" && (spec.Offline || route == catalog.CopiedAtCutover) {
+			if constraints := f.source.UncheckedTables[t.Name]; constraints != "" && copiedAgain {
 				names = append(names, constraints+" on "+t.Name)
 			}
 		}

@@ -77,7 +77,8 @@ func judgeTarget(r *report.Report, spec state.Spec, f facts) {
 
 func judgeExclusions(r *report.Report, spec state.Spec, f facts) {
 	for _, name := range spec.ExcludeSchemas {
-		if !slices.Contains(f.source.Schemas, name) || strings.HasPrefix(name, "pg_") || name == "information_schema" {
+		system := strings.HasPrefix(name, "pg_") || name == "information_schema"
+		if system || !slices.Contains(f.source.Schemas, name) {
 			r.AddObstacle("the source has no schema "+pgsql.Ident(name)+" that can be left out", "give --exclude-schema the exact name of one schema, and repeat it for more")
 		}
 	}
@@ -96,7 +97,8 @@ func (f facts) grant(spec state.Spec, statement string) string {
 		for _, t := range slices.Concat(f.routes[catalog.Replicated], f.routes[catalog.Keyless]) {
 			groups = append(groups, s.Unowned[t.Name])
 		}
-		if groups = append(groups, s.Groups...); len(s.Groups) == 0 {
+		groups = append(groups, s.Groups...)
+		if len(s.Groups) == 0 {
 			attributes += " REPLICATION"
 		}
 	}
@@ -145,10 +147,11 @@ func judgePrivileges(r *report.Report, spec state.Spec, f facts) {
 	if len(s.Unstoppable) > 0 {
 		r.AddObstacle(who+" cannot end the sessions of "+pgsql.ShortList(s.Unstoppable)+" at the cutover", f.join(spec, "pg_signal_backend", ""))
 	}
+	needsOtherDatabase := spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)
 	if closedLimit(spec, f) > 0 {
 		r.Notes = append(r.Notes, "No other database of the source admits "+who+". The cutover therefore leaves the source read-only and open to one session, "+
 			"so that it can be reopened. Keep the application stopped.")
-	} else if f.elsewhereErr != nil && (spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)) {
+	} else if f.elsewhereErr != nil && needsOtherDatabase {
 		r.AddObstacle("an interrupted cutover could not reopen the source, because "+who+" cannot log in to another database ("+f.elsewhereErr.Error()+")",
 			"admit it to database postgres or template1")
 	}
@@ -267,7 +270,7 @@ func judgeTables(r *report.Report, spec state.Spec, f facts) {
 	}
 	var late, ambiguous []string
 	for _, t := range f.routes[catalog.Replicated] {
-		if !t.HasKey && !t.HasPrimary && t.LooseEquality {
+		if keyed := t.HasKey || t.HasPrimary; !keyed && t.LooseEquality {
 			ambiguous = append(ambiguous, t.Name)
 		}
 	}
@@ -281,6 +284,7 @@ func judgeTables(r *report.Report, spec state.Spec, f facts) {
 
 func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 	lacking := map[string][]string{}
+	needsRevision := len(spec.ExcludeSchemas) > 0 || closedLimit(spec, f) > 0
 	for _, name := range slices.Sorted(maps.Keys(f.members)) {
 		m := f.members[name]
 		if m.Error != "" {
@@ -297,7 +301,7 @@ func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 		if m.FreeBytes < need {
 			r.AddObstacle(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)), "free or add disk space")
 		}
-		if m.Revision < state.Revision && (len(spec.ExcludeSchemas) > 0 || closedLimit(spec, f) > 0) {
+		if m.Revision < state.Revision && needsRevision {
 			r.AddObstacle("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")
 		}
 		if m.SourceError != "" {

@@ -122,7 +122,8 @@ func rehearseCopy(ctx context.Context, t *transfer.Transfer, r *report.Report) (
 	}
 	t.SetStep("trying the logins")
 	obstacles, err := roles.TryLogins(ctx, t.Pair, t.Target, t.Database)
-	if r.Obstacles = append(r.Obstacles, obstacles...); err != nil {
+	r.Obstacles = append(r.Obstacles, obstacles...)
+	if err != nil {
 		return err
 	}
 	statements, err := copyschema.OpenStatements(ctx, t.Pair, t.Database, state.Fence{})
@@ -205,7 +206,8 @@ func startScratch(ctx context.Context, h *connect.Member, t *transfer.Transfer) 
 	}
 	t.Target = connect.Server{SocketDir: scratch.SocketDir, Port: 5432, Major: h.Server().Major}
 	var c *pgx.Conn
-	if err = scratch.AwaitReady(); err == nil {
+	err = scratch.AwaitReady()
+	if err == nil {
 		c, err = t.Target.Connect(ctx, "postgres", nil)
 	}
 	if err == nil {

@@ -40,12 +40,14 @@ func leaveSource(ctx context.Context, s *session.Session, reopen bool) (leftover
 		defer pgsql.Close(c)
 		err = follow.DropSlotAndPublication(ctx, c, st)
 	}
+	mayGiveUp := st.Forced && ctx.Err() == nil
+	published := !st.Offline && !st.Unpublished
 	switch {
-	case err != nil && st.Forced && ctx.Err() == nil:
+	case err != nil && mayGiveUp:
 		return leftovers, nil
 	case err != nil:
 		return nil, err
-	case !st.Offline && !st.Unpublished && c.Config().Database != s.Source.Database():
+	case published && c.Config().Database != s.Source.Database():
 		return []string{follow.DropPublicationSQL(st.Name())}, nil
 	}
 	return nil, nil
@@ -78,7 +80,8 @@ func AfterCutover(ctx context.Context, s *session.Session) error {
 		return err
 	}
 	return s.Store.Update(ctx, func(st *state.State) {
-		if st.Leftovers = leftovers; old.OID != 0 && !old.Empty {
+		st.Leftovers = leftovers
+		if old.OID != 0 && !old.Empty {
 			st.Notes = append(slices.Clone(st.Notes), "The replaced database is no longer empty, and is kept as "+replaced+".")
 		}
 		st.Finish(state.PhaseDone)
@@ -110,7 +113,8 @@ func Abort(ctx context.Context, s *session.Session) error {
 	}
 	return s.Store.Update(ctx, func(st *state.State) {
 		st.Leftovers, st.Fence, st.Roles, st.KeptRoles = leftovers, nil, nil, kept
-		if st.Finish(state.PhaseAborted); st.Failure != "" {
+		st.Finish(state.PhaseAborted)
+		if st.Failure != "" {
 			st.Phase = state.PhaseFailed
 		}
 	})
@@ -132,8 +136,9 @@ func resumeCronJobs(ctx context.Context, s *session.Session) error {
 	if err := pgsql.Exec(ctx, c, "SET session_replication_role = origin"); err != nil {
 		return err
 	}
-	if _, err := c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
-		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs); err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable {
+	_, err = c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
+		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs)
+	if err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable {
 		return err
 	}
 	return s.Store.Update(ctx, func(st *state.State) { st.CronJobs, st.IdleCronJobs = nil, nil })

@@ -149,7 +149,8 @@ func syncTable(ctx context.Context, t catalog.Table, p connect.Pair) error {
 			if err := pgsql.Exec(ctx, p.Target, connect.SessionSettings.SQL()); err != nil {
 				return err
 			}
-			if got, err = compare.Checksum(ctx, t, p.Target, t.Columns); err == nil && got != want {
+			got, err = compare.Checksum(ctx, t, p.Target, t.Columns)
+			if err == nil && got != want {
 				err = report.Mismatch([]string{t.Name})
 			}
 			return err
@@ -194,7 +195,8 @@ func replaceRows(ctx context.Context, t catalog.Table, p connect.Pair, empty, mo
 		_, _ = io.Copy(io.Discard, r) // the reader returns its error
 	}
 	r.CloseWithError(io.ErrClosedPipe)
-	if readErr := reader.Wait(); readErr != nil && (err == nil || !errors.Is(readErr, io.ErrClosedPipe)) {
+	readErr := reader.Wait()
+	if targetFailedFirst := err != nil && errors.Is(readErr, io.ErrClosedPipe); readErr != nil && !targetFailedFirst {
 		err = readErr // the target's error only repeats it
 	}
 	if err != nil {

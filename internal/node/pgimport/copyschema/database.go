@@ -62,8 +62,9 @@ func SyncDatabaseRights(ctx context.Context, p connect.Pair, name string) error 
 	statements, err1 := planDatabaseRights(ctx, p, name)
 	closing, err2 := pgsql.Column[string](ctx, p.Target, `SELECT format('ALTER DATABASE %I CONNECTION LIMIT 0', datname) FROM pg_database
 		WHERE datname = current_database() AND datconnlimit <> 0`)
-	if statements = append(statements, closing...); cmp.Or(err1, err2) != nil || len(statements) == 0 {
-		return cmp.Or(err1, err2)
+	statements = append(statements, closing...)
+	if err := cmp.Or(err1, err2); err != nil || len(statements) == 0 {
+		return err
 	}
 	// The commit that ends the phase waits for the standbys.
 	return report.AsRefusal("copy the database's owner and privileges", pgsql.Exec(ctx, p.Target, "SET LOCAL synchronous_commit = off; "+strings.Join(statements, "; ")))

@@ -83,7 +83,7 @@ func syncRoles(ctx context.Context, s *session.Session, p connect.Pair) error {
 	}
 	user := st.Source.Params["user"]
 	unknown := slices.ContainsFunc(source, func(r roles.Role) bool { return r.Name == user && r.Login && !r.UsablePassword() })
-	if unknown && st.Source.Password != "" && slices.Contains(created, user) {
+	if useGiven := unknown && st.Source.Password != ""; useGiven && slices.Contains(created, user) {
 		verifier, err := postgres.SCRAMVerifier(st.Source.Password, "")
 		if err != nil {
 			return err
@@ -92,7 +92,7 @@ func syncRoles(ctx context.Context, s *session.Session, p connect.Pair) error {
 	}
 	var logins []string
 	for _, r := range source {
-		if r.Login && (!readable || r.Password != "") {
+		if r.UsesPassword(readable) {
 			logins = append(logins, r.Name)
 		}
 	}

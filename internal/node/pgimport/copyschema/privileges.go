@@ -88,7 +88,9 @@ func planPrivileges(source, target map[string]privileges) map[string][]string {
 	plan := map[string][]string{}
 	for name, want := range source {
 		have, listed := target[name]
-		if want.BuiltIn && !want.Changed && !have.Changed || listed && slices.Equal(want.Grants, have.Grants) {
+		untouched := want.BuiltIn && !want.Changed && !have.Changed
+		equal := listed && slices.Equal(want.Grants, have.Grants)
+		if untouched || equal {
 			continue
 		}
 		grantees := []string{"PUBLIC"}

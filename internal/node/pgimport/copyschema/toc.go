@@ -120,19 +120,22 @@ func planRestore(entries []entry, x exceptions) (plan restorePlan) {
 			return slices.ContainsFunc(e.dependsOn, func(id int) bool { return set[id] })
 		}
 		// Comments, grants and a publication's tables are parts. Anything else that needs a left-out object must fail.
-		part := e.is("COMMENT", "ACL", "SECURITY LABEL", "PUBLICATION")
+		partOf := func(set map[int]bool) bool {
+			return e.is("COMMENT", "ACL", "SECURITY LABEL", "PUBLICATION") && among(set)
+		}
+		onDumpedObject := e.is("ACL - SCHEMA public", `ACL - SCHEMA "public"`) || among(dumped)
 		switch {
-		case slices.Contains(x.LeftOut, e.object) || part && among(leftOut):
+		case slices.Contains(x.LeftOut, e.object) || partOf(leftOut):
 			leftOut[e.id] = true
-		case e.is("ACL") && !e.is("ACL - SCHEMA public", `ACL - SCHEMA "public"`) && !among(dumped):
+		case e.is("ACL") && !onDumpedObject:
 			leftOut[e.id] = true // on a built-in object or an extension's, which may differ here: see SyncPrivileges
-		case e.Class == classEventTrigger || part && among(late):
+		case e.Class == classEventTrigger || partOf(late):
 			late[e.id], plan.triggers = true, add(plan.triggers, e)
 		case e.is("INDEX ATTACH"):
 			plan.attachments.ids = append(plan.attachments.ids, e.id)
 		case e.is("FK CONSTRAINT") && among(partitioned):
 			keys[e.id], plan.partitionKeys.ids = true, append(plan.partitionKeys.ids, e.id)
-		case e.is("FK CONSTRAINT") || part && among(keys):
+		case e.is("FK CONSTRAINT") || partOf(keys):
 			keys[e.id], plan.keys.ids = true, append(plan.keys.ids, e.id)
 		default:
 			plan.before, plan.indexes.ids = add(plan.before, e), append(plan.indexes.ids, e.id)

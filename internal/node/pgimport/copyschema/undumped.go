@@ -41,7 +41,8 @@ func SyncUndumped(ctx context.Context, p connect.Pair) ([]undumped.Change, error
 		}
 		// The commit that ends the phase waits for the standbys.
 		err := pgsql.ExecWithoutTriggers(ctx, p.Target, "SET LOCAL synchronous_commit = off; "+c.SQL)
-		if err != nil && (c.Kind != undumped.Privileges || pgsql.SQLState(err) != pgsql.UndefinedTable) { // a view that this version lacks
+		versionLacksView := c.Kind == undumped.Privileges && pgsql.SQLState(err) == pgsql.UndefinedTable
+		if err != nil && !versionLacksView {
 			return nil, fmt.Errorf("copy %s: %w", pgsql.Pretty(c.String()), err)
 		}
 	}
@@ -75,7 +76,8 @@ func RecheckUndumped(ctx context.Context, p connect.Pair) error {
 	}
 	sourceRoles, _, err := roles.Read(ctx, p.Source)
 	var r report.Report
-	if JudgeUndumped(&r, changes, sourceRoles); err == nil && len(r.Obstacles) > 0 {
+	JudgeUndumped(&r, changes, sourceRoles)
+	if err == nil && len(r.Obstacles) > 0 {
 		return report.Refuse("%s: %s", r.Obstacles[0].Problem, r.Obstacles[0].Fix)
 	}
 	return err

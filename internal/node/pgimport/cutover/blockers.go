@@ -99,7 +99,8 @@ func (sw *Switch) proveLogins(ctx context.Context, p connect.Pair) error {
 	roles.JudgeMemberships(&r, sets)
 	roles.JudgePasswords(&r, sets, st, readable)
 	obstacles, err := roles.TryLogins(ctx, p, sw.Member.Server(), st.Database)
-	if obstacles = append(r.Obstacles, obstacles...); err != nil || len(obstacles) == 0 {
+	obstacles = append(r.Obstacles, obstacles...)
+	if err != nil || len(obstacles) == 0 {
 		return err
 	}
 	var texts []string

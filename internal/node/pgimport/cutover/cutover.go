@@ -213,7 +213,7 @@ func (sw *Switch) stopWrites(ctx context.Context, rel *relay.Relay, control *pgx
 			continue
 		}
 		sw.SetStep(step.name)
-		if err = cmp.Or(step.run(limited), limited.Err()); err != nil && session.TimedOut(limited) {
+		if err := cmp.Or(step.run(limited), limited.Err()); err != nil && session.TimedOut(limited) {
 			return final, report.Refuse("the cutover did not finish within %s, while %s", timeout, step.name)
 		} else if err != nil {
 			return final, err

@@ -52,7 +52,7 @@ func drain(ctx context.Context, source *pgx.Conn) error {
 		}
 		var clients []bool
 		clients, err = pgsql.Column[bool](ctx, source, "SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL+" AND NOT "+harmlessSQL)
-		if err == nil && len(clients) == 0 && len(logins) == 0 {
+		if drained := len(clients) == 0 && len(logins) == 0; err == nil && drained {
 			return nil
 		}
 		time.Sleep(2 * time.Millisecond)

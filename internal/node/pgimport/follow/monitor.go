@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/relay"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -100,7 +99,8 @@ func (m *Monitor) Observe(withBlockers bool) *Observation {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	st := m.session.Store.State()
-	if m.ctx == nil || m.ctx.Err() != nil || st.Phase == state.PhaseCutover || st.Phase.Opened() {
+	watching := m.ctx != nil && m.ctx.Err() == nil
+	if !watching || st.Phase.SourceMayBeClosed() {
 		return nil
 	}
 	if m.failures > 0 && time.Now().Before(m.next) {
@@ -113,15 +113,18 @@ func (m *Monitor) Observe(withBlockers bool) *Observation {
 	defer cancel()
 	o := &Observation{}
 	began := time.Now()
-	if o.Err = m.observeSlot(ctx, o); o.Err == nil && withBlockers && st.Phase == st.WaitingPhase() {
+	o.Err = m.observeSlot(ctx, o)
+	if needsBlockers := withBlockers && st.Phase == st.WaitingPhase(); o.Err == nil && needsBlockers {
 		began = time.Now()
 		o.Blockers, o.Err = m.observeBlockers(ctx)
 	}
-	if m.failures++; o.Err == nil {
-		if m.failures = 0; withBlockers {
+	if o.Err == nil {
+		m.failures = 0
+		if withBlockers {
 			m.next = time.Now().Add(min(costFactor*time.Since(began), monitorInterval))
 		}
 	} else {
+		m.failures++
 		pgsql.Close(m.source)
 		m.next = time.Now().Add(connect.Backoff(m.failures))
 	}
@@ -159,7 +162,8 @@ func (m *Monitor) observeSlot(ctx context.Context, o *Observation) (err error) {
 		m.pending = append(m.pending, sample{now, end})
 	}
 	m.pending = slices.DeleteFunc(m.pending, func(x sample) bool { return x.lsn <= status.Applied })
-	if o.LagSeconds = new(0.0); len(m.pending) > 0 {
+	o.LagSeconds = new(0.0)
+	if len(m.pending) > 0 {
 		o.LagSeconds = new(now.Sub(m.pending[0].at).Round(100 * time.Millisecond).Seconds())
 	}
 	if status.Failure == nil {

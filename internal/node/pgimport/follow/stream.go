@@ -56,17 +56,24 @@ func Start(ctx context.Context, s *session.Session, background *sync.WaitGroup, 
 const confirmInterval = 500 * time.Millisecond
 
 // confirm lets the source discard a change only once the standbys have it. rel may be nil.
-func confirm(ctx context.Context, s *session.Session, rel *relay.Relay) (err error) {
-	for err == nil && wait.Sleep(ctx, confirmInterval) {
-		if rel == nil {
-			err = s.Store.Ping(ctx)
-		} else if applied := rel.Status().Applied; applied <= s.Store.DurableLSN() {
-			err = s.Store.Ping(ctx)
-		} else if err = s.Store.SetDurable(ctx, applied); err == nil {
-			rel.Confirm(applied)
+func confirm(ctx context.Context, s *session.Session, rel *relay.Relay) error {
+	for wait.Sleep(ctx, confirmInterval) {
+		var applied wal.LSN
+		if rel != nil {
+			applied = rel.Status().Applied
 		}
+		if applied <= s.Store.DurableLSN() {
+			if err := s.Store.Ping(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+		if err := s.Store.SetDurable(ctx, applied); err != nil {
+			return err
+		}
+		rel.Confirm(applied)
 	}
-	return err
+	return nil
 }
 
 // relayPort only names the socket. No server can use it, because it is privileged.

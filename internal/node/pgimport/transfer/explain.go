@@ -43,6 +43,8 @@ func (t *Transfer) Explain(ctx context.Context, err error) report.Obstacle {
 		where = e.Where
 	}
 	excluded := slices.IndexFunc(t.ExcludeSchemas, func(name string) bool { return strings.Contains(o.Problem, pgsql.Ident(name)) })
+	violatesKey := detailed && strings.Contains(statement, " FOREIGN KEY (")
+	conflicts := detailed && (strings.HasPrefix(statement, "CREATE UNIQUE INDEX ") || strings.Contains(statement, " ADD CONSTRAINT "))
 	switch pin := t.pinSearchPaths(ctx, where); {
 	case excluded >= 0:
 		o.Fix = FixExcluded(t.ExcludeSchemas[excluded])
@@ -52,9 +54,9 @@ func (t *Transfer) Explain(ctx context.Context, err error) report.Obstacle {
 		o.Fix = "add pg_cron to shared_preload_libraries and set cron.database_name=" + t.Database + " with `holdfast config set`, then run `holdfast restart --rolling`"
 	case strings.HasPrefix(statement, "CREATE EXTENSION "):
 		o.Fix = "set the extension up on every member, which may need shared_preload_libraries, or drop it on the source"
-	case pgsql.HasClass(err, "23") || detailed && strings.Contains(statement, " FOREIGN KEY ("):
+	case pgsql.HasClass(err, "23") || violatesKey:
 		o.Fix = FixRows
-	case detailed && (strings.HasPrefix(statement, "CREATE UNIQUE INDEX ") || strings.Contains(statement, " ADD CONSTRAINT ")):
+	case conflicts:
 		o.Fix = "remove the conflicting rows on the source, and REINDEX the table there"
 	case pgsql.HasClass(err, "53100"):
 		o.Fix = "free or add disk space"

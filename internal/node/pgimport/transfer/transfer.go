@@ -137,7 +137,7 @@ func (t *Transfer) finish(ctx context.Context, d *copyschema.Dump) (notes []stri
 	t.SetStep("refreshing materialized views")
 	// A view's query may reject a sample that lacks rows, but must be able to find its objects.
 	remote, err := copyrows.RefreshMatviews(ctx, p, false)
-	if err != nil && (!t.Sample || !copyrows.RejectsRows(err)) {
+	if sampleLacksRows := t.Sample && copyrows.RejectsRows(err); err != nil && !sampleLacksRows {
 		return nil, err
 	}
 	if err := d.RestoreEventTriggers(ctx); err != nil {
@@ -164,12 +164,13 @@ func (t *Transfer) finish(ctx context.Context, d *copyschema.Dump) (notes []stri
 
 // AfterFailure decides whether another attempt could succeed.
 func (t *Transfer) AfterFailure(ctx context.Context, err error) error {
-	if ctx.Err() != nil || errors.Is(err, state.ErrStore) || pgsql.Exec(ctx, t.Pair.Source, "SELECT") != nil || pgsql.Exec(ctx, t.Pair.Target, "SELECT") != nil {
+	interrupted := ctx.Err() != nil || errors.Is(err, state.ErrStore)
+	if interrupted || !t.Pair.Alive(ctx) {
 		return err // a server went away, which does not count as a failure
 	}
 	now, readErr := catalog.ReadSchema(ctx, t.Pair.Source, t.Publication)
-	switch {
-	case readErr == nil && maps.Equal(now, t.before) && report.IsPermanent(err):
+	switch sameSchema := readErr == nil && maps.Equal(now, t.before); {
+	case sameSchema && report.IsPermanent(err):
 		o := t.Explain(ctx, err)
 		return &state.PermanentError{Reason: o.Problem + ". Fix: " + o.Fix}
 	case t.began:

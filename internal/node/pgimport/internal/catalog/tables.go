@@ -100,10 +100,12 @@ const (
 
 // route decides for a table. comparable is false if a column's type has no equality operator.
 func (t Table) route(comparable bool) Route {
+	unpublishable := t.Unlogged || t.Extension || t.Reserved || t.GeneratedKey || len(t.Stored) == 0
+	identifiable := t.HasKey || t.FullIdentity && (t.HasPrimary || comparable)
 	switch {
-	case t.Unlogged || t.Extension || t.Reserved || t.GeneratedKey || len(t.Stored) == 0:
+	case unpublishable:
 		return CopiedAtCutover
-	case t.HasKey || t.FullIdentity && (t.HasPrimary || comparable):
+	case identifiable:
 		return Replicated
 	case t.FullIdentity:
 		return CopiedAtCutover
@@ -126,7 +128,8 @@ func RouteTables(ctx context.Context, c *pgx.Conn, tables []Table) (map[Route][]
 		comparable := true
 		if t.route(true) != t.route(false) { // DISTINCT needs the same operators as the apply worker
 			err := pgsql.Exec(ctx, c, t.PreludeSQL()+"SELECT DISTINCT "+strings.Join(t.Columns, ", ")+" FROM ONLY "+t.Name+" WHERE false")
-			if comparable = err == nil; !comparable && !pgsql.RefusedByServer(err) {
+			comparable = err == nil
+			if !comparable && !pgsql.RefusedByServer(err) {
 				return nil, err
 			}
 		}
@@ -168,7 +171,8 @@ const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constr
 // PauseCronJobs returns what to select from the source for the columns. pg_cron would run its jobs
 // on both sides, so they arrive inactive.
 func (t Table) PauseCronJobs(columns []string) []string {
-	if columns = slices.Clone(columns); t.Extension && t.Name == `"cron"."job"` {
+	columns = slices.Clone(columns)
+	if t.Extension && t.Name == `"cron"."job"` {
 		if i := slices.Index(columns, `"active"`); i >= 0 {
 			columns[i] = "false"
 		}

@@ -273,7 +273,8 @@ func (s *Source) ConnectElsewhere(ctx context.Context) (c *pgx.Conn, err error) 
 		if database == s.Database() {
 			continue
 		}
-		if c, err = s.connectTo(ctx, database); !pgsql.RefusedByServer(err) {
+		c, err = s.connectTo(ctx, database)
+		if !pgsql.RefusedByServer(err) {
 			break
 		}
 	}
@@ -305,6 +306,11 @@ func (p Pair) Close() {
 	pgsql.Close(p.Target)
 }
 
+// Alive reports whether both servers answer.
+func (p Pair) Alive(ctx context.Context) bool {
+	return pgsql.Exec(ctx, p.Source, "SELECT") == nil && pgsql.Exec(ctx, p.Target, "SELECT") == nil
+}
+
 // OpenPairs opens one pair for each job.
 func OpenPairs(ctx context.Context, src *Source, target Server, database string, jobs int) (pairs []Pair, closeAll func(), err error) {
 	pairs = make([]Pair, jobs)
@@ -314,7 +320,8 @@ func OpenPairs(ctx context.Context, src *Source, target Server, database string,
 		}
 	}
 	for i := 0; i < len(pairs) && err == nil; i++ {
-		if pairs[i].Source, err = src.Connect(ctx); err == nil {
+		pairs[i].Source, err = src.Connect(ctx)
+		if err == nil {
 			pairs[i].Target, err = target.Connect(ctx, database, nil)
 		}
 	}

@@ -38,20 +38,23 @@ type Carried struct {
 
 // carry takes the role that the import connects as, and the result of definersSQL. A superuser
 // counts as the user's own if the import's role is a member of it, which no provider allows.
-func carry(source []Role, self string, delegates []string) Carried {
+func carry(source []Role, self string, definers []string) Carried {
 	c := Carried{self: self}
 	for _, r := range source {
 		r.MemberOf = slices.DeleteFunc(slices.Clone(r.MemberOf), func(m membership) bool { return m.Role == ImportRole })
+		otherSuperuser := r.Super && !r.Held
+		runsUserObjects := slices.Contains(definers, r.Name) && !catalog.IsProviderRole(r.Name)
+		providerAccount := r.Name != self && catalog.IsProviderRole(r.Name) && (r.Login || r.Super)
 		switch {
 		case r.Name == ImportRole && !r.Named:
 			continue
 		case r.Name == ImportRole:
 			r.lock("SUPERUSER")
 			r.MemberOf = nil
-		case r.Super && !r.Held && slices.Contains(delegates, r.Name) && !catalog.IsProviderRole(r.Name):
+		case otherSuperuser && runsUserObjects:
 			r.lock()
 			c.definers = append(c.definers, r.Name)
-		case r.Super && !r.Held || r.Name != self && catalog.IsProviderRole(r.Name) && (r.Login || r.Super):
+		case otherSuperuser || providerAccount:
 			r.lock("SUPERUSER")
 			c.Locked = append(c.Locked, r.Name)
 		case r.Name == self && !r.Super:

@@ -73,7 +73,8 @@ func options(inherit, set bool) string { return fmt.Sprintf("INHERIT %t, SET %t"
 
 // merge adds the rights of another grant of the same role.
 func (m *membership) merge(other membership) {
-	if m.Admin = m.Admin || other.Admin; m.Options != "" {
+	m.Admin = m.Admin || other.Admin
+	if m.Options != "" {
 		m.Options = options(m.inherits() || other.inherits(), m.sets() || other.sets())
 	}
 }
@@ -138,7 +139,8 @@ func (s Sets) wanted() (edges, orphans []edge) {
 	}
 	pending := slices.DeleteFunc(edgesOf(s.source), func(e edge) bool { return !s.manages(e) })
 	for i, e := range pending {
-		if s.major < grantorsSince || !s.inSource(e.Grantor) || s.onSource[e.Grantor].WasSuper || s.onTarget[e.Grantor].Bootstrap {
+		ordinaryGrantor := s.inSource(e.Grantor) && !s.onSource[e.Grantor].WasSuper && !s.onTarget[e.Grantor].Bootstrap
+		if s.major < grantorsSince || !ordinaryGrantor {
 			pending[i].Grantor = ""
 		}
 	}
@@ -150,7 +152,8 @@ func (s Sets) wanted() (edges, orphans []edge) {
 			pending[i].Grantor = ""
 		}
 		e := pending[i]
-		if pending = slices.Delete(pending, i, i+1); e.Admin {
+		pending = slices.Delete(pending, i, i+1)
+		if e.Admin {
 			admins[[2]string{e.Member, e.Role}] = true
 		}
 		if j := slices.IndexFunc(edges, e.sameGrant); j >= 0 {
@@ -207,14 +210,15 @@ func JudgeMemberships(r *report.Report, s Sets) {
 	var extra []string
 	seen, present := map[[2]string]bool{}, s.present()
 	for _, e := range slices.Concat(edgesOf(s.source), present) {
-		if s.isImported(e.Member) || s.isImported(e.Role) || !s.inSource(e.Member) && !s.inSource(e.Role) || seen[[2]string{e.Member, e.Role}] {
+		shared := !s.isImported(e.Member) && !s.isImported(e.Role) && (s.inSource(e.Member) || s.inSource(e.Role))
+		if !shared || seen[[2]string{e.Member, e.Role}] {
 			continue
 		}
 		seen[[2]string{e.Member, e.Role}] = true
 		there, here := s.onSource[e.Member], s.onTarget[e.Member]
 		want, wanted := total(there, e.Role)
 		have, _ := total(here, e.Role)
-		if s.major >= grantorsSince && wanted && there.MemberOf[0].Options == "" { // an older version has INHERIT on the role
+		if oldSource := wanted && there.MemberOf[0].Options == ""; oldSource && s.major >= grantorsSince { // it has INHERIT on the role
 			want.Options = options(!strings.Contains(there.Attributes, "NOINHERIT"), true)
 		}
 		lacks := want.Admin && !have.Admin || want.inherits() && !have.inherits() || want.sets() && !have.sets()
@@ -224,7 +228,7 @@ func JudgeMemberships(r *report.Report, s Sets) {
 		}
 		var fix []string
 		for _, m := range present {
-			if exceeds && m.Member == e.Member && m.Role == e.Role {
+			if same := m.Member == e.Member && m.Role == e.Role; same && exceeds {
 				fix = append(fix, m.revokeSQL())
 			}
 		}
@@ -232,9 +236,10 @@ func JudgeMemberships(r *report.Report, s Sets) {
 			fix = append(fix, edge{e.Member, want}.grantSQL())
 		}
 		locally := strings.Join(fix, "; ") + "; in this cluster, which applies to all its databases. Or "
+		reachesImport := s.inSource(e.Role) || slices.Contains(dataRoles, e.Role)
 		switch {
 		case here.Super: // it has every role's rights anyway
-		case exceeds && (s.inSource(e.Role) || slices.Contains(dataRoles, e.Role)):
+		case exceeds && reachesImport:
 			r.AddObstacle("role "+e.Member+" of this cluster has rights of role "+e.Role+" that the source does not give it, and would have them in the imported database",
 				locally+"give it the same membership on the source, or rename one side's role")
 		case lacks:
@@ -276,7 +281,7 @@ func (s Sets) ChangedAttributes() (changed []string) {
 	for _, want := range s.source {
 		theirs := attribute.FindAllString(want.Attributes, -1)
 		ours := slices.DeleteFunc(attribute.FindAllString(s.onTarget[want.Name].Attributes, -1), func(a string) bool { return slices.Contains(theirs, a) })
-		if len(ours) > 0 && !s.isImported(want.Name) && !s.onTarget[want.Name].Super {
+		if existing := !s.isImported(want.Name) && !s.onTarget[want.Name].Super; existing && len(ours) > 0 {
 			changed = append(changed, want.Name+" ("+strings.Join(ours, " ")+")")
 		}
 	}

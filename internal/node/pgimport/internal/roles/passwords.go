@@ -39,12 +39,13 @@ func (s Sets) KeptSalts() map[string]string {
 func (s Sets) UnverifiedPasswords(spec state.Spec, readable bool) (names []string) {
 	for _, want := range s.source {
 		have := s.onTarget[want.Name]
-		usesPassword := want.Login && (want.Password != "" || !readable)
-		if s.isImported(want.Name) || !usesPassword || have.Password == want.Password || !have.UsablePassword() && want.Password == "" {
+		existingLogin := !s.isImported(want.Name) && want.UsesPassword(readable)
+		nothingToVerify := have.Password == want.Password || !have.UsablePassword() && want.Password == ""
+		if !existingLogin || nothingToVerify {
 			continue
 		}
-		if want.Name == spec.Source.Params["user"] && spec.Source.Password != "" && have.UsablePassword() {
-			if given, _ := postgres.SCRAMVerifier(spec.Source.Password, have.Password); given == have.Password { // an error leaves the doubt
+		if isGiven := want.Name == spec.Source.Params["user"] && spec.Source.Password != ""; isGiven && have.UsablePassword() {
+			if given, _ := postgres.SCRAMVerifier(spec.Source.Password, have.Password); given == have.Password { // after an error it stays unverified
 				continue
 			}
 		}
@@ -53,7 +54,7 @@ func (s Sets) UnverifiedPasswords(spec state.Spec, readable bool) (names []strin
 	return names
 }
 
-// JudgePasswords refuses the doubtful passwords that the user has not set since the start.
+// JudgePasswords refuses the unverified passwords that the user has not set since the start.
 func JudgePasswords(r *report.Report, s Sets, st state.State, readable bool) {
 	for _, name := range s.UnverifiedPasswords(st.Spec, readable) {
 		if have := s.onTarget[name]; !have.UsablePassword() || have.salt() == st.KeptSalts[name] {

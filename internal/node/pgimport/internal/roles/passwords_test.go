@@ -34,7 +34,8 @@ func TestKeptPasswordsBlockUntilTheyAreSet(t *testing.T) {
 		st := state.State{KeptSalts: newSets(source, []Role{{Name: "app", Password: own}}, nil, 15).KeptSalts()}
 		st.Source.Params, st.Source.Password = map[string]string{"user": "app"}, c.given
 		var r report.Report
-		if JudgePasswords(&r, newSets(source, []Role{{Name: "app", Password: c.now}}, nil, 15), st, c.readable); (len(r.Obstacles) > 0) != c.blocks {
+		JudgePasswords(&r, newSets(source, []Role{{Name: "app", Password: c.now}}, nil, 15), st, c.readable)
+		if (len(r.Obstacles) > 0) != c.blocks {
 			t.Errorf("%s: %v", name, r.Obstacles)
 		}
 	}

@@ -66,6 +66,9 @@ func Read(ctx context.Context, c *pgx.Conn) (roles []Role, passwords bool, err e
 // UsablePassword excludes MD5 hashes, which the cluster's default client rules reject.
 func (r Role) UsablePassword() bool { return strings.HasPrefix(r.Password, "SCRAM-SHA-256$") }
 
+// UsesPassword reports whether the role may log in with a password. readable says whether its hash could be read.
+func (r Role) UsesPassword(readable bool) bool { return r.Login && (r.Password != "" || !readable) }
+
 // planRoles returns the statements that give the target the source's roles, and the roles that they
 // create. Roles that the cluster had before only join new ones.
 func planRoles(s Sets, known settings.Names) (statements, created []string) {
@@ -82,8 +85,8 @@ func planRoles(s Sets, known settings.Names) (statements, created []string) {
 		if want.Attributes != have.Attributes {
 			statements = append(statements, "ALTER ROLE "+name+" "+want.Attributes)
 		}
-		// Keep a password that the user has set in place of an MD5 hash.
-		if want.Password != "" && want.Password != have.Password && (want.UsablePassword() || !have.UsablePassword()) {
+		userReplacedMD5 := have.UsablePassword() && !want.UsablePassword()
+		if changed := want.Password != "" && want.Password != have.Password; changed && !userReplacedMD5 {
 			statements = append(statements, "ALTER ROLE "+name+" PASSWORD "+pgsql.Literal(want.Password))
 		}
 		if want.Comment != have.Comment {
@@ -93,8 +96,8 @@ func planRoles(s Sets, known settings.Names) (statements, created []string) {
 			later = append(append(later, "ALTER ROLE "+name+" RESET ALL"), settings.Statements("ALTER ROLE "+name, accepted)...)
 		}
 	}
-	for _, have := range s.target { // dropped on the source; it may own something here by now
-		if s.isImported(have.Name) && !s.inSource(have.Name) && have.Login {
+	for _, have := range s.target {
+		if dropped := s.isImported(have.Name) && !s.inSource(have.Name); dropped && have.Login { // it may own something here by now
 			statements = append(statements, "ALTER ROLE "+pgsql.Ident(have.Name)+" NOLOGIN")
 		}
 	}

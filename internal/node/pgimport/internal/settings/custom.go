@@ -92,7 +92,8 @@ func customValues(ctx context.Context, source *pgx.Conn, names []string) (map[st
 	if pgsql.SQLState(err) != pgsql.InsufficientPrivilege {
 		return values, err
 	}
-	if values = map[string]string{}; len(names) <= 1 {
+	values = map[string]string{}
+	if len(names) <= 1 {
 		return values, nil
 	}
 	for half := range slices.Chunk(names, (len(names)+1)/2) {

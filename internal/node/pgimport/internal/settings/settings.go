@@ -90,7 +90,8 @@ func ServerDefaults(ctx context.Context, c *pgx.Conn) (map[string]string, error)
 // ChangedDefaults returns the source's values that would give other results than the target's.
 func ChangedDefaults(source, target map[string]string) (settings []string) {
 	normal := func(text string) string {
-		switch text = strings.ToLower(strings.NewReplacer("-8", "8", " ", "").Replace(text)); text {
+		text = strings.ToLower(strings.NewReplacer("-8", "8", " ", "").Replace(text))
+		switch text {
 		case "etc/utc", "gmt", "etc/gmt":
 			return "utc"
 		case "posix", "c.utf8":

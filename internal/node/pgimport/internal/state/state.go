@@ -37,6 +37,9 @@ func (p Phase) Active() bool {
 // Opened reports whether the cutover has happened.
 func (p Phase) Opened() bool { return p == PhaseCleanup || p == PhaseDone }
 
+// SourceMayBeClosed reports whether a cutover has begun, or is done.
+func (p Phase) SourceMayBeClosed() bool { return p == PhaseCutover || p.Opened() }
+
 // FormatVersion is the version of state, Request and Status.
 const FormatVersion = 1
 
@@ -140,11 +143,12 @@ func (s State) AfterAbort(force bool) (State, error) {
 const maxFailures = 3
 
 func (s *State) Restart(reason string) {
-	if s.Phase == PhaseCutover || s.Phase.Opened() { // the source must be reopened first, or is no longer needed
+	if s.Phase.SourceMayBeClosed() { // the source must be reopened first, or is no longer needed
 		return
 	}
 	s.Phase, s.Restarted, s.Baseline, s.Mismatch, s.Subscribed = PhaseCopying, reason, nil, nil, false
-	if s.Failures++; s.Failures >= maxFailures {
+	s.Failures++
+	if s.Failures >= maxFailures {
 		s.Phase, s.Failure = PhaseAborting, fmt.Sprintf("gave up after %d attempts: %s", s.Failures, reason)
 	}
 }
@@ -178,7 +182,8 @@ func (f Fence) ReopenStatements(database string) []string {
 var IsImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
 
 func decodeState(document []byte) (s State, err error) {
-	if err = json.Unmarshal(document, &s); err == nil && s.Version != FormatVersion {
+	err = json.Unmarshal(document, &s)
+	if err == nil && s.Version != FormatVersion {
 		err = fmt.Errorf("it has format %d: upgrade holdfast on this node", s.Version)
 	}
 	return s, err

@@ -58,7 +58,8 @@ func TestReleasedStates(t *testing.T) {
 			}
 		}
 		want := []Phase{PhaseAborting, PhaseAborted, PhaseCopying, PhaseStreaming, PhaseCutover, PhaseCleanup, PhaseDone}
-		if phases = slices.Compact(phases); !slices.Equal(phases, want) {
+		phases = slices.Compact(phases)
+		if !slices.Equal(phases, want) {
 			t.Errorf("phases %v, want %v", phases, want)
 		}
 	})
