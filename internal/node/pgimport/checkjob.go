@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
-// checkJob is an examination that runs in the background, because its rehearsal can outlast a request.
+// checkJob is a check that runs in the background, because its rehearsal can outlast a request.
 // The client repeats its request until there is a report.
 type checkJob struct {
 	token  string
@@ -29,11 +29,11 @@ type checkJob struct {
 
 const (
 	checkPoll = time.Second
-	// checkPatience is how long a check goes on after its command was killed.
-	checkPatience = 15 * time.Second
+	// abandonTimeout is how long a check goes on after its command was killed.
+	abandonTimeout = 15 * time.Second
 )
 
-func (c *checkJob) abandoned() bool { return time.Since(time.Unix(0, c.asked.Load())) > checkPatience }
+func (c *checkJob) abandoned() bool { return time.Since(time.Unix(0, c.asked.Load())) > abandonTimeout }
 
 // checkPending means that the client should ask again.
 type checkPending struct{ step string }
@@ -43,8 +43,8 @@ func (e *checkPending) Error() string { return e.step }
 // awaitCheck returns the result of the check with this token, and begins it if no other runs.
 // Older clients send no token, and wait in a single request.
 func (r *Runner) awaitCheck(ctx context.Context, token string, spec state.Spec) (check.Result, error) {
-	patient := token == ""
-	if patient {
+	oldClient := token == ""
+	if oldClient {
 		token = connect.NewID()
 		defer r.dropCheck(func(c *checkJob) bool { return c.token == token })
 	}
@@ -63,7 +63,7 @@ func (r *Runner) awaitCheck(ctx context.Context, token string, spec state.Spec) 
 			return check.Result{}, errors.New("the check takes longer than this version of the command can wait: upgrade holdfast on this host")
 		case <-time.After(checkPoll):
 		}
-		if !patient {
+		if !oldClient {
 			return check.Result{}, &checkPending{step}
 		}
 	}

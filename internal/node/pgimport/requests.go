@@ -128,7 +128,7 @@ func refuseInProgress(st state.State) error {
 }
 
 func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
-	spec, onlyCheck := q.Spec, q.Op == OpCheck
+	spec := q.Spec
 	spec.ExcludeSchemas = slices.Compact(slices.Sorted(slices.Values(spec.ExcludeSchemas)))
 	spec.Database = cmp.Or(spec.Database, spec.Source.Params["dbname"])
 	spec.Jobs = min(spec.Jobs, MaxJobs)
@@ -140,26 +140,12 @@ func (r *Runner) start(ctx context.Context, q Request) (*report.Report, error) {
 		return nil, err
 	case spec.Source.Params == nil:
 		return nil, report.Refuse("the request names no source")
-	case st.Phase.Active() && onlyCheck:
+	case st.Phase.Active() && q.Op == OpCheck:
 		return nil, refuseInProgress(st)
 	case st.Phase.Active():
 		return nil, r.repeatStart(ctx, st, spec)
 	}
-	found, err := r.awaitCheck(ctx, q.Token, spec)
-	if err != nil {
-		return nil, err
-	}
-	if onlyCheck || len(found.Report.Obstacles) > 0 {
-		return &found.Report, nil
-	}
-	return &found.Report, r.rewrite(ctx, func(st state.State) (state.State, error) {
-		if st.Phase.Active() {
-			return st, refuseInProgress(st)
-		}
-		return state.State{Version: state.FormatVersion, ID: connect.NewID(), Cluster: r.host.Cluster, Phase: state.PhaseCopying, Started: time.Now().UTC().Truncate(time.Second),
-			Spec: spec, Identity: found.Identity, SourceBytes: found.Report.Bytes, ClosedLimit: found.ClosedLimit, Notes: found.Report.Notes,
-			KeptSalts: found.KeptSalts}, nil
-	})
+	return r.checkAndBegin(ctx, q, spec)
 }
 
 // repeatStart accepts a repeated start, which may bring a new address or password for the same source.
@@ -233,7 +219,7 @@ func (r *Runner) submit(ctx context.Context, q Request) error {
 	if running.Running && eitherSwitches {
 		return report.Refuse("another cutover is running: see `holdfast import status`")
 	}
-	r.cancel(running.Token) // a verification whose command may be gone
+	r.cancel(running.Token) // a verification whose client may have exited
 	j := job{q, make(chan struct{})}
 	select {
 	case r.jobs <- j:

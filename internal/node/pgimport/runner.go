@@ -11,6 +11,9 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/copyschema"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
@@ -171,7 +174,9 @@ func (r *Runner) runSession(ctx context.Context) (state.Phase, error) {
 		defer s.Source.Close()
 		s.Source.Identity, s.Source.Excluded = now.Identity, now.ExcludeSchemas
 	}
-	a := newAttempt(r, s)
+	a := &attempt{runner: r, session: s, preparer: copyschema.NewPreparer(s)}
+	a.cutover = cutover.NewSwitch(s, a.preparer)
+	a.monitor = follow.NewMonitor(s, a.cutover.FindBlockers)
 	r.mu.Lock()
 	r.attempt = a
 	r.mu.Unlock()
@@ -193,4 +198,14 @@ func (r *Runner) recovered() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = nil
+}
+
+// attempt is a session, with the steps that keep state while it lasts.
+type attempt struct {
+	runner   *Runner
+	session  *session.Session
+	preparer *copyschema.Preparer
+	cutover  *cutover.Switch
+	monitor  *follow.Monitor
+	verified verification
 }

@@ -3,7 +3,15 @@
 // Package pgimport moves one database from another PostgreSQL server into the cluster.
 //
 // The primary's agent runs the import with a Runner, and commands reach it through a Client.
-// DESIGN.md explains why no row can be lost.
+// DESIGN.md explains why no row can be lost. sequence.go has the steps in their order:
+//
+//	Step                     Function       Packages               Stored phase
+//	1. Check                 checkAndBegin  check                  none
+//	2. Copy schema and rows  firstCopy      copyschema, copyrows   copying
+//	3. Follow the rows       followRows     follow                 streaming, or copied if offline
+//	4. Compare               verify         compare                the same
+//	5. Cut over              switchOver     cutover                cutover
+//	6. Clean up              run            cleanup                cleanup, then done
 package pgimport
 
 import (
@@ -24,29 +32,30 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/transfer"
 )
 
-// attempt is a session, with the steps that keep state while it lasts.
-type attempt struct {
-	runner  *Runner
-	session *session.Session
-
-	preparer *copyschema.Preparer
-	cutover  *cutover.Switch
-	monitor  *follow.Monitor
-	verified verification
+// checkAndBegin is step 1. Unless the check finds an obstacle, it stores a new import, which the worker then runs.
+func (r *Runner) checkAndBegin(ctx context.Context, q Request, spec state.Spec) (*report.Report, error) {
+	found, err := r.awaitCheck(ctx, q.Token, spec) // check.Run, in the background
+	if err != nil {
+		return nil, err
+	}
+	if q.Op == OpCheck || len(found.Report.Obstacles) > 0 {
+		return &found.Report, nil
+	}
+	return &found.Report, r.rewrite(ctx, func(st state.State) (state.State, error) {
+		if st.Phase.Active() {
+			return st, refuseInProgress(st)
+		}
+		return state.State{Version: state.FormatVersion, ID: connect.NewID(), Cluster: r.host.Cluster, Phase: state.PhaseCopying,
+			Started: time.Now().UTC().Truncate(time.Second), Spec: spec, SourceBytes: found.Report.Bytes, Notes: found.Report.Notes,
+			Identity: found.Identity, ClosedLimit: found.ClosedLimit, KeptSalts: found.KeptSalts}, nil
+	})
 }
 
-func newAttempt(r *Runner, s *session.Session) *attempt {
-	a := &attempt{runner: r, session: s, preparer: copyschema.NewPreparer(s)}
-	a.cutover = cutover.NewSwitch(s, a.preparer)
-	a.monitor = follow.NewMonitor(s, a.cutover.FindBlockers)
-	return a
-}
-
+// run does the work of the stored phase. The worker calls it in a new session until the import has ended.
 func (a *attempt) run(ctx context.Context) (err error) {
 	s := a.session
 	switch st := s.Store.State(); {
@@ -58,15 +67,15 @@ func (a *attempt) run(ctx context.Context) (err error) {
 		return cleanup.AfterCutover(ctx, s)
 	case st.Cluster != s.Member.Cluster:
 		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), follow.Unsubscribe(ctx, s))
-	case st.Phase == state.PhaseCutover:
+	case st.Phase == state.PhaseCutover: // an earlier session did not open the target
 		return cutover.Undo(ctx, s)
 	case st.Phase == state.PhaseCopying:
-		err = a.copy(ctx)
+		err = a.firstCopy(ctx)
 		if e, ok := errors.AsType[*state.PermanentError](err); ok {
 			return s.Store.Update(ctx, func(st *state.State) { st.Phase, st.Failure = state.PhaseAborting, e.Reason })
 		}
-	default:
-		err = a.awaitCutover(ctx)
+	default: // streaming or copied
+		err = a.followRows(ctx)
 	}
 	if e, ok := errors.AsType[*state.RestartError](err); ok {
 		if err := s.Store.Update(ctx, func(st *state.State) { st.Restart(e.Reason) }); err != nil {
@@ -77,9 +86,8 @@ func (a *attempt) run(ctx context.Context) (err error) {
 	return err
 }
 
-// copy makes the first copy from nothing. A snapshot cannot be resumed, so it removes what an
-// earlier attempt left.
-func (a *attempt) copy(ctx context.Context) error {
+// firstCopy is step 2. A snapshot cannot be resumed, so it first removes what an earlier attempt left.
+func (a *attempt) firstCopy(ctx context.Context) error {
 	s := a.session
 	st := s.Store.State()
 	s.SetStep("removing an earlier copy")
@@ -110,14 +118,14 @@ func (a *attempt) copy(ctx context.Context) error {
 	}
 	t := &transfer.Transfer{Spec: st.Spec, Pair: p, Source: s.Source, Target: s.Member.Server(), Dir: s.Member.ScratchDir(), Publication: st.Name(), SetStep: s.SetStep,
 		Prepare: func(ctx context.Context) error { return a.preparer.Prepare(ctx, p) }}
-	if err := a.fill(ctx, t); err != nil {
+	if err := a.runTransfer(ctx, t); err != nil {
 		return t.AfterFailure(ctx, err)
 	}
 	return nil
 }
 
-// fill runs the transfer, and ends the phase.
-func (a *attempt) fill(ctx context.Context, t *transfer.Transfer) (err error) {
+// runTransfer creates the slot, copies the schema and the rows from its snapshot, and ends the phase.
+func (a *attempt) runTransfer(ctx context.Context, t *transfer.Transfer) (err error) {
 	s := a.session
 	st := s.Store.State()
 	if t.Programs, err = s.Member.Programs(ctx); err != nil {
@@ -162,8 +170,8 @@ func (a *attempt) fill(ctx context.Context, t *transfer.Transfer) (err error) {
 	})
 }
 
-// awaitCutover keeps the copy current and runs jobs until the phase changes.
-func (a *attempt) awaitCutover(ctx context.Context) error {
+// followRows is step 3. It keeps the copy current until the phase changes, and meanwhile runs steps 4 and 5 on request.
+func (a *attempt) followRows(ctx context.Context) error {
 	s := a.session
 	if err := copyschema.PlaceDatabase(ctx, s); err != nil {
 		return err
@@ -185,7 +193,7 @@ func (a *attempt) awaitCutover(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case j := <-a.runner.jobs:
-			a.runJob(ctx, j)
+			a.runJob(ctx, j) // verify or switchOver
 		}
 	}
 	return nil
@@ -200,7 +208,7 @@ type verification struct {
 
 const verificationLifetime = 30 * time.Minute
 
-// verify does the slow part of a cutover while the source takes writes.
+// verify is step 4. It compares the databases while the source takes writes.
 func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 	s := a.session
 	a.verified = verification{}
@@ -225,7 +233,7 @@ func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 	return nil
 }
 
-// switchOver needs a recent comparison with the same token, and uses it up.
+// switchOver is step 5. It needs a recent verification with the same token, which it uses up.
 func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error {
 	verified := a.verified
 	a.verified = verification{}

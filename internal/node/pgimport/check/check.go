@@ -1,3 +1,6 @@
+// Package check decides whether an import can start. It changes neither the source nor the cluster.
+// facts.go reads both servers, obstacles.go and notes.go judge the facts, and rehearsal.go tries the copy.
+// To add an obstacle, begin at judge in obstacles.go.
 package check
 
 import (
@@ -22,7 +25,7 @@ type Result struct {
 // Prober asks every data member whether it meets the needs, and returns the answers by name.
 type Prober func(context.Context, Needs) map[string]MemberFacts
 
-// Run changes neither the source nor the cluster. An error means that the answer is unknown.
+// Run gathers the facts, judges them and, if they show no obstacle, rehearses the copy. An error means that the answer is unknown.
 func Run(ctx context.Context, h *connect.Member, spec state.Spec, probe Prober, setStep func(string)) (Result, error) {
 	src, err := h.OpenSource(ctx, spec.Source, "holdfast_import_check")
 	if err != nil {

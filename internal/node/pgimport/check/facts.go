@@ -45,12 +45,12 @@ type facts struct {
 	target       targetFacts
 	features     features
 	roleSets     roles.Sets
-	occupant     copyschema.Occupant
+	existing     copyschema.ExistingDatabase
 	settingNames settings.Names
 	members      map[string]MemberFacts
 }
 
-// sourceFacts has quoted names.
+// sourceFacts is the row of sourceFactsSQL: each field gets the column of its name in lower case. Names are quoted.
 type sourceFacts struct {
 	Version, ConnectionLimit, FreeSlots, FreeSenders               int
 	Bytes, LargeObjects                                            int64
@@ -142,7 +142,7 @@ func gather(ctx context.Context, h *connect.Member, src *connect.Source, spec st
 		return f, err
 	}
 	if spec.Database != "template0" { // it admits nobody
-		if f.occupant, err = copyschema.FindOccupant(ctx, h, admin, spec.Database); err != nil {
+		if f.existing, err = copyschema.FindExisting(ctx, h, admin, spec.Database); err != nil {
 			return f, err
 		}
 	}
@@ -239,6 +239,7 @@ type MemberFacts struct {
 	Revision    int      `json:"revision,omitempty"`
 }
 
+// ProbeMember reports what this member lacks, and whether it reaches the source.
 func ProbeMember(ctx context.Context, h *connect.Member, needs Needs) (m MemberFacts) {
 	var err error
 	if m.Missing, err = findMissing(ctx, h, needs); err != nil {

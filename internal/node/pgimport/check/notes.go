@@ -19,9 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
-// This file finds what arrives intact, and still works differently on another server.
-
-// hazards has quoted names.
+// hazards are the objects that are copied intact, but work differently on another server. Names are quoted.
 type hazards struct {
 	TransactionIDs, ObjectIDs []string // columns
 	IDReaders                 []string // functions that read the current transaction ID

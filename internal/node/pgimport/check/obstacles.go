@@ -20,13 +20,14 @@ import (
 // minSourceMajor is the oldest version that the tests import from.
 const minSourceMajor = 13
 
-// judge decides whether an import can start.
+// judge lists the obstacles and notes that follow from the facts. It contacts no server.
+// A judge function calls r.AddObstacle with the problem and its fix. A describe function only adds notes.
 func judge(spec state.Spec, f facts) report.Report {
 	r := report.Report{Source: spec.Source.String(), Database: spec.Database, Bytes: f.source.Bytes, Obstacles: []report.Obstacle{}, Notes: []string{}}
 	for _, tables := range f.routes {
 		r.Tables += len(tables)
 	}
-	judgeTarget(&r, spec, f)
+	judgeTarget(&r, spec, f) // the name of the database, and this cluster's settings
 	if f.connectErr != nil {
 		r.AddObstacle(f.connectErr.Error(), "check the connection string, the password, the role's CONNECT privilege and the source's pg_hba.conf; every member must be able to connect")
 		return r
@@ -41,12 +42,12 @@ func judge(spec state.Spec, f facts) report.Report {
 	}
 	judgeExclusions(&r, spec, f)
 	judgeLeftovers(&r, f)
-	judgePrivileges(&r, spec, f)
+	judgePrivileges(&r, spec, f) // what the import's role may do on the source
 	if !spec.Offline {
-		judgeReplication(&r, spec, f)
-		judgeTables(&r, spec, f)
+		judgeReplication(&r, spec, f) // the source's settings, slots and WAL senders
+		judgeTables(&r, spec, f)      // what logical replication needs of each table
 	}
-	judgeMembers(&r, spec, f)
+	judgeMembers(&r, spec, f) // disk space, extensions and locales on every member
 	copyschema.JudgeUndumped(&r, f.undumped, f.roles.Roles)
 	describeRoles(&r, spec, f)
 	roles.JudgeMemberships(&r, f.roleSets)
@@ -65,9 +66,9 @@ func judgeTarget(r *report.Report, spec state.Spec, f facts) {
 		r.AddObstacle("this cluster needs the database name "+name+" itself", choose)
 	case len(name) > 63:
 		r.AddObstacle("the database name is longer than 63 bytes", choose)
-	case f.occupant.OID != 0 && !f.occupant.Empty:
+	case f.existing.OID != 0 && !f.existing.Empty:
 		r.AddObstacle("this cluster already has a database "+name+" that is not empty", "drop it, or "+choose)
-	case f.occupant.OID != 0:
+	case f.existing.OID != 0:
 		r.Notes = append(r.Notes, "The empty database "+name+" of this cluster is replaced. Its sessions end when the copy begins.")
 	}
 	if !spec.Offline && f.target.FreeWorkers < 1 {
@@ -85,9 +86,9 @@ func judgeExclusions(r *report.Report, spec state.Spec, f facts) {
 	r.AddNote("These schemas are left out, with the extensions in them", spec.ExcludeSchemas)
 }
 
-// grant returns the fix for a right that the import lacks. It never changes another role than the
+// rightFix returns the fix for a right that the import lacks. It never changes another role than the
 // import's own, because the application may use it.
-func (f facts) grant(spec state.Spec, statement string) string {
+func (f facts) rightFix(spec state.Spec, statement string) string {
 	if f.source.User == pgsql.Ident(roles.ImportRole) {
 		return statement
 	}
@@ -112,19 +113,19 @@ func (f facts) grant(spec state.Spec, statement string) string {
 	return "CREATE ROLE " + roles.ImportRole + " " + attributes + " IN ROLE " + strings.Join(slices.Compact(groups), ", ") + "; set its password, and import as that role"
 }
 
-// join is grant for a membership in the owner of an object.
-func (f facts) join(spec state.Spec, owner, table string) string {
+// membershipFix is rightFix for a membership in the owner of an object. table may be empty.
+func (f facts) membershipFix(spec state.Spec, owner, table string) string {
 	exclude := "leave its schema out with --exclude-schema " + pgsql.Pretty(pgsql.QuotedName.FindString(table))
 	if owner == pgsql.Ident("pg_database_owner") {
 		owner = pgsql.Ident(f.database.Owner)
 	}
 	switch {
 	case table == "":
-		return f.grant(spec, "GRANT "+owner+" TO "+roles.ImportRole+";")
+		return f.rightFix(spec, "GRANT "+owner+" TO "+roles.ImportRole+";")
 	case catalog.IsProviderRole(pgsql.Pretty(owner)):
 		return exclude
 	}
-	return strings.TrimSuffix(f.join(spec, owner, ""), ";") + "; or, if it is the provider's, " + exclude
+	return strings.TrimSuffix(f.membershipFix(spec, owner, ""), ";") + "; or, if it is the provider's, " + exclude
 }
 
 // closedLimit is the connection limit that closes the source. An offline import that has no other
@@ -142,10 +143,10 @@ func judgePrivileges(r *report.Report, spec state.Spec, f facts) {
 		r.AddObstacle("the source is a standby", "connect to its primary")
 	}
 	if !s.OwnsDatabase {
-		r.AddObstacle(who+" does not own the database, so it cannot stop writes at the cutover", f.join(spec, pgsql.Ident(f.database.Owner), ""))
+		r.AddObstacle(who+" does not own the database, so it cannot stop writes at the cutover", f.membershipFix(spec, pgsql.Ident(f.database.Owner), ""))
 	}
 	if len(s.Unstoppable) > 0 {
-		r.AddObstacle(who+" cannot end the sessions of "+pgsql.ShortList(s.Unstoppable)+" at the cutover", f.join(spec, "pg_signal_backend", ""))
+		r.AddObstacle(who+" cannot end the sessions of "+pgsql.ShortList(s.Unstoppable)+" at the cutover", f.membershipFix(spec, "pg_signal_backend", ""))
 	}
 	needsOtherDatabase := spec.Offline || f.replicationErr == nil && !exemptsWALSenders(s.Version)
 	if closedLimit(spec, f) > 0 {
@@ -156,17 +157,17 @@ func judgePrivileges(r *report.Report, spec state.Spec, f facts) {
 			"admit it to database postgres or template1")
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Unreadable)) {
-		r.AddObstacle(who+" cannot read "+pgsql.Pretty(name), f.join(spec, s.Unreadable[name], name))
+		r.AddObstacle(who+" cannot read "+pgsql.Pretty(name), f.membershipFix(spec, s.Unreadable[name], name))
 	}
 	if len(s.RowSecurity) > 0 {
-		r.AddObstacle("row-level security hides rows of "+pgsql.ShortList(s.RowSecurity)+" from "+who, f.grant(spec, "ALTER ROLE "+roles.ImportRole+" BYPASSRLS;"))
+		r.AddObstacle("row-level security hides rows of "+pgsql.ShortList(s.RowSecurity)+" from "+who, f.rightFix(spec, "ALTER ROLE "+roles.ImportRole+" BYPASSRLS;"))
 	}
 	for _, owner := range s.LargeObjectOwners {
-		r.AddObstacle(who+" cannot read the large objects of "+pgsql.Pretty(owner), f.join(spec, owner, ""))
+		r.AddObstacle(who+" cannot read the large objects of "+pgsql.Pretty(owner), f.membershipFix(spec, owner, ""))
 	}
 	for _, function := range s.Forbidden {
 		if !spec.Offline || !strings.Contains(function, "pg_logical_") {
-			r.AddObstacle(who+" may not call "+pgsql.Pretty(function)+", which the cutover needs", f.grant(spec, "GRANT EXECUTE ON FUNCTION "+function+" TO "+roles.ImportRole+";"))
+			r.AddObstacle(who+" may not call "+pgsql.Pretty(function)+", which the cutover needs", f.rightFix(spec, "GRANT EXECUTE ON FUNCTION "+function+" TO "+roles.ImportRole+";"))
 		}
 	}
 	if need := 2*spec.Jobs + 3; s.ConnectionLimit >= 0 && s.ConnectionLimit < need {
@@ -193,7 +194,7 @@ func judgeReplication(r *report.Report, spec state.Spec, f facts) {
 		if len(s.Groups) > 0 {
 			statement = "GRANT " + s.Groups[0] + " TO " + roles.ImportRole + ";"
 		}
-		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not replicate", strings.TrimSuffix(f.grant(spec, statement), ";")+orOffline)
+		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not replicate", strings.TrimSuffix(f.rightFix(spec, statement), ";")+orOffline)
 	case pgsql.SQLState(f.replicationErr) == "42601":
 		r.AddObstacle("this old minor version rejects SQL on a replication connection", "update the source to a current minor version"+orOffline)
 	case f.replicationErr != nil:
@@ -210,7 +211,7 @@ func judgeReplication(r *report.Report, spec state.Spec, f facts) {
 		r.AddObstacle("synchronous_standby_names on the source contains *, so its commits could wait for the import", "list the standbys by name"+orOffline)
 	}
 	if !s.CanCreate {
-		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not create a publication", f.grant(spec, "GRANT CREATE ON DATABASE "+s.Database+" TO "+roles.ImportRole+";"))
+		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not create a publication", f.rightFix(spec, "GRANT CREATE ON DATABASE "+s.Database+" TO "+roles.ImportRole+";"))
 	}
 	if len(s.Prepared) > 0 {
 		r.AddObstacle("a new slot would wait for the prepared transactions "+pgsql.ShortList(s.Prepared), "finish them with COMMIT PREPARED or ROLLBACK PREPARED")
@@ -254,7 +255,7 @@ func judgeTables(r *report.Report, spec state.Spec, f facts) {
 	for _, t := range slices.Concat(f.routes[catalog.Replicated], f.routes[catalog.Keyless]) {
 		if owner, foreign := f.source.Unowned[t.Name]; foreign {
 			r.AddObstacle("role "+pgsql.Pretty(f.source.User)+" cannot publish table "+pgsql.Pretty(t.Name)+", which belongs to "+pgsql.Pretty(owner),
-				f.join(spec, owner, t.Name))
+				f.membershipFix(spec, owner, t.Name))
 		}
 	}
 	for _, t := range slices.Concat(f.routes[catalog.Replicated], f.routes[catalog.Keyless]) {

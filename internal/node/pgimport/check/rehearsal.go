@@ -31,9 +31,9 @@ import (
 const (
 	// wholeBytes is the largest database that a rehearsal copies in full.
 	wholeBytes = 100 << 20
-	// scratchBytes is the room for the scratch server, with its WAL.
+	// scratchBytes is the disk space for the scratch server, with its WAL.
 	scratchBytes = 300 << 20
-	// orphanTime is how long it searches a larger one for rows that violate foreign keys.
+	// orphanTime is how long a rehearsal searches a large database for rows that violate foreign keys.
 	orphanTime = 15 * time.Second
 )
 
@@ -172,7 +172,7 @@ const clusterSettingsSQL = `SELECT DISTINCT ON (lower(f.name)) f.name || ' = '''
 		OR s.name IN ('shared_preload_libraries', 'max_connections', 'max_locks_per_transaction', 'max_prepared_transactions'))
 	ORDER BY lower(f.name), seqno DESC`
 
-// startScratch sets t.target.
+// startScratch starts a server with the cluster's settings and roles, and sets t.Target.
 func startScratch(ctx context.Context, h *connect.Member, t *transfer.Transfer) (_ *localpg.Server, err error) {
 	admin, err := h.Connect(ctx, "postgres", nil)
 	if err != nil {

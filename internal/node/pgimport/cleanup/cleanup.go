@@ -1,3 +1,4 @@
+// Package cleanup removes an import's objects from both servers, after a cutover or an abort.
 package cleanup
 
 import (
@@ -53,7 +54,7 @@ func leaveSource(ctx context.Context, s *session.Session, reopen bool) (leftover
 	return nil, nil
 }
 
-// AfterCutover follows a cutover. The source stays closed.
+// AfterCutover drops the subscription, the slot and the replaced database, and ends the import. The source stays closed.
 func AfterCutover(ctx context.Context, s *session.Session) error {
 	s.SetStep("dropping the subscription")
 	if err := follow.Unsubscribe(ctx, s); err != nil {
@@ -72,7 +73,7 @@ func AfterCutover(ctx context.Context, s *session.Session) error {
 	}
 	defer pgsql.Close(admin)
 	replaced := s.Store.State().ReplacedName()
-	old, err := copyschema.FindOccupant(ctx, s.Member, admin, replaced)
+	old, err := copyschema.FindExisting(ctx, s.Member, admin, replaced)
 	if err == nil && old.Empty {
 		err = pgsql.Exec(ctx, admin, "DROP DATABASE "+pgsql.Ident(replaced)+" WITH (FORCE)")
 	}
@@ -88,7 +89,7 @@ func AfterCutover(ctx context.Context, s *session.Session) error {
 	})
 }
 
-// Abort aborts. It cleans the source before the target, because the source is in use.
+// Abort reopens the source, drops the copy and ends the import. It cleans the source first, because the source is in use.
 func Abort(ctx context.Context, s *session.Session) error {
 	s.SetStep("dropping the subscription")
 	if err := follow.Unsubscribe(ctx, s); err != nil {

@@ -17,9 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
-// This file compares what the target computes itself, because it cannot be written.
-
-// GeneratedColumns follows fill, in the same snapshot and with the same limit.
+// GeneratedColumns returns an obstacle if the target computes other values. Call it in the snapshot and with the limit of the copy.
 func GeneratedColumns(ctx context.Context, t catalog.Table, p connect.Pair, limit int) error {
 	for _, name := range t.Columns {
 		if slices.Contains(t.Stored, name) {
@@ -89,6 +87,7 @@ func Matviews(ctx context.Context, p connect.Pair) (changed []string, err error)
 	return changed, nil
 }
 
+// Schemas describes each object that differs, apart from those in the baseline.
 func Schemas(ctx context.Context, p connect.Pair, st state.State) ([]string, error) {
 	var source, target catalog.Schema
 	var both errgroup.Group

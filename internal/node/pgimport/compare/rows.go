@@ -1,3 +1,4 @@
+// Package compare finds differences between the source's database and its copy.
 package compare
 
 import (
@@ -29,6 +30,7 @@ const (
 	compareRounds = 3
 )
 
+// ReplicatedTables compares the subscribed tables at one LSN, and returns their number. It stores the names of those that differ.
 func ReplicatedTables(ctx context.Context, s *session.Session, pairs []connect.Pair, rel *relay.Relay) (int, error) {
 	s.SetStep("waiting for replication")
 	if e, ok := errors.AsType[*follow.ApplyError](rel.Status().Failure); ok {

@@ -15,9 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/settings"
 )
 
-// This file copies what logical replication leaves out, apart from tables and roles.
-
-// SyncSequences must run after writes have stopped to be final.
+// SyncSequences copies the values of the sequences. They are final only after writes have stopped.
 func SyncSequences(ctx context.Context, p connect.Pair) error {
 	names, err := pgsql.Column[string](ctx, p.Source, "SELECT "+catalog.RelationNameSQL+" FROM "+catalog.UserRelationsSQL+" WHERE relkind = 'S' AND "+catalog.HasUserDataSQL)
 	if err != nil {

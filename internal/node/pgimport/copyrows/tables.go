@@ -1,3 +1,4 @@
+// Package copyrows copies data without replication: the tables of the first copy, and at the cutover what replication leaves out.
 package copyrows
 
 import (

@@ -1,3 +1,4 @@
+// Package copyschema creates the target database and gives it everything but data: roles, settings, objects, owners and privileges.
 package copyschema
 
 import (
@@ -21,9 +22,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
-// This file creates, names, opens and drops the target database.
-
-// createSQL makes a database that only superusers can enter.
 func createSQL(d catalog.Database, name string, targetMajor int) string {
 	sql := fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 CONNECTION LIMIT 0 ENCODING %s LC_COLLATE %s LC_CTYPE %s",
 		pgsql.Ident(name), pgsql.Literal(d.Encoding), pgsql.Literal(d.Collate), pgsql.Literal(d.CType))
@@ -80,14 +78,14 @@ func OpenStatements(ctx context.Context, p connect.Pair, name string, f state.Fe
 	return slices.Concat(statements, []string{comment, alterOwnSessions(name) + " RESET ALL"}, open.ReopenStatements(name)), cmp.Or(err1, err2)
 }
 
-// Occupant is the database that has the target's name.
-type Occupant struct {
+// ExistingDatabase is the database that has the target's name.
+type ExistingDatabase struct {
 	OID   uint32
 	Empty bool
 }
 
-// FindOccupant returns a zero OID if the name is free.
-func FindOccupant(ctx context.Context, h *connect.Member, admin *pgx.Conn, name string) (o Occupant, err error) {
+// FindExisting returns a zero OID if the name is free.
+func FindExisting(ctx context.Context, h *connect.Member, admin *pgx.Conn, name string) (o ExistingDatabase, err error) {
 	oids, err := pgsql.Column[uint32](ctx, admin, "SELECT oid FROM pg_database WHERE datname = $1", name)
 	if err != nil || len(oids) == 0 {
 		return o, err
@@ -104,7 +102,7 @@ func FindOccupant(ctx context.Context, h *connect.Member, admin *pgx.Conn, name 
 	delete(objects, `schema "public"`)
 	delete(objects, `extension "plpgsql"`)
 	noLargeObjects, err := pgsql.Value[bool](ctx, c, "SELECT NOT EXISTS (SELECT FROM pg_largeobject_metadata)")
-	return Occupant{oids[0], len(objects) == 0 && noLargeObjects}, err
+	return ExistingDatabase{oids[0], len(objects) == 0 && noLargeObjects}, err
 }
 
 // renameDatabases runs ALTER DATABASE RENAME with a change of state. It ends the sessions that the statements wait for.
@@ -130,7 +128,7 @@ func renameSQL(from, to string) string {
 	return "ALTER DATABASE " + pgsql.Ident(from) + " RENAME TO " + pgsql.Ident(to)
 }
 
-// PlaceDatabase gives the copy its name. An empty database of that name is kept until the end.
+// PlaceDatabase gives the copy its final name. An empty database of that name is kept until the end.
 func PlaceDatabase(ctx context.Context, s *session.Session) error {
 	st := s.Store.State()
 	if st.PlacedOID != 0 {
@@ -141,7 +139,7 @@ func PlaceDatabase(ctx context.Context, s *session.Session) error {
 		return err
 	}
 	defer pgsql.Close(admin)
-	old, err := FindOccupant(ctx, s.Member, admin, st.Database)
+	old, err := FindExisting(ctx, s.Member, admin, st.Database)
 	if err != nil {
 		return err
 	}
@@ -196,6 +194,7 @@ func DropCopy(ctx context.Context, s *session.Session) error {
 	return pgsql.Exec(ctx, admin, "DROP DATABASE IF EXISTS "+pgsql.Ident(st.Name())+" WITH (FORCE)")
 }
 
+// CreateDatabase creates an empty database with the source's encoding and locale, which only superusers can enter.
 func CreateDatabase(ctx context.Context, source *pgx.Conn, target connect.Server, name string) error {
 	d, err := pgsql.Record[catalog.Database](ctx, source, catalog.DatabaseSQL)
 	if err != nil {

@@ -33,7 +33,7 @@ type Preparer struct {
 // NewPreparer returns the one preparer of a session.
 func NewPreparer(s *session.Session) *Preparer { return &Preparer{session: s} }
 
-// Exclude runs work while no call of prepare runs.
+// Exclude runs work while no call of Prepare runs.
 func (pr *Preparer) Exclude(work func() error) error {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
@@ -105,7 +105,7 @@ func syncRoles(ctx context.Context, s *session.Session, p connect.Pair) error {
 	return nil
 }
 
-// tryRoleStatements finds a rejected statement without harm to the store's connection.
+// tryRoleStatements finds a rejected statement before it can close the store's connection.
 func tryRoleStatements(ctx context.Context, target *pgx.Conn, statements []string) error {
 	if len(statements) == 0 {
 		return nil
@@ -126,8 +126,8 @@ func alterOwnSessions(database string) string {
 	return "ALTER ROLE " + connect.Superuser + " IN DATABASE " + pgsql.Ident(database)
 }
 
-// settingsPlan holds the statements that give the target the database's settings.
-type settingsPlan struct {
+// SettingsPlan holds the statements that give the target the database's settings.
+type SettingsPlan struct {
 	statements []string
 	Pinned     []string // settings of the source's server that become the database's
 
@@ -140,8 +140,8 @@ func closesSource(setting string) bool {
 	return strings.HasPrefix(setting, "default_transaction_read_only=")
 }
 
-// PlanSettings needs the roles on the target.
-func PlanSettings(ctx context.Context, p connect.Pair, target connect.Server, database string) (plan settingsPlan, err error) {
+// PlanSettings needs the roles on the target. Apply the plan before the restore, because indexes and constraints can depend on it.
+func PlanSettings(ctx context.Context, p connect.Pair, target connect.Server, database string) (plan SettingsPlan, err error) {
 	admin, err := target.Connect(ctx, "postgres", nil)
 	if err != nil {
 		return plan, err
@@ -206,7 +206,7 @@ func PlanSettings(ctx context.Context, p connect.Pair, target connect.Server, da
 
 // override returns the values in shared, of which later ones win, for the settings that a role has
 // only in the cluster. They would otherwise reach its sessions in the imported database.
-func (plan *settingsPlan) override(have, want roles.Role, shared []string) (overrides []string) {
+func (plan *SettingsPlan) override(have, want roles.Role, shared []string) (overrides []string) {
 	last := func(all []string, name string) string {
 		for _, setting := range slices.Backward(all) {
 			if n, _, _ := strings.Cut(setting, "="); strings.EqualFold(n, name) {
@@ -229,7 +229,7 @@ func (plan *settingsPlan) override(have, want roles.Role, shared []string) (over
 }
 
 // Apply replaces the settings of the target's database. The commit that ends the phase waits for the standbys.
-func (plan settingsPlan) Apply(ctx context.Context, target *pgx.Conn) error {
+func (plan SettingsPlan) Apply(ctx context.Context, target *pgx.Conn) error {
 	resets, err := pgsql.Column[string](ctx, target, `SELECT CASE setrole WHEN 0 THEN 'ALTER' ELSE format('ALTER ROLE %I IN', pg_get_userbyid(setrole)) END
 		|| format(' DATABASE %I RESET ALL', datname) FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase WHERE datname = current_database()`)
 	if err != nil {

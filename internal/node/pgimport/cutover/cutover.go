@@ -1,3 +1,4 @@
+// Package cutover closes the source and opens the target. Switch.stopWrites lists what happens in between.
 package cutover
 
 import (

@@ -60,6 +60,7 @@ func drain(ctx context.Context, source *pgx.Conn) error {
 	return fmt.Errorf("end the source's sessions: %w", err)
 }
 
+// ReopenSource restores the settings that a cutover has stored, if any.
 func ReopenSource(ctx context.Context, s *session.Session) error {
 	st := s.Store.State()
 	if st.Fence == nil {
@@ -77,7 +78,7 @@ func ReopenSource(ctx context.Context, s *session.Session) error {
 	return alterSource(ctx, c, st.Fence.ReopenStatements(s.Source.Database()))
 }
 
-// Undo follows every cutover that did not open the target.
+// Undo reopens the source and resumes replication, after a cutover that did not open the target.
 func Undo(ctx context.Context, s *session.Session) error {
 	if err := ReopenSource(ctx, s); err != nil {
 		return err

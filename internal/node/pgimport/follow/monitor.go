@@ -58,7 +58,7 @@ type sample struct {
 	lsn wal.LSN
 }
 
-// NewMonitor returns a monitor that observes nothing until watch. findBlockers says why a cutover would be refused.
+// NewMonitor returns a monitor that observes nothing until Watch. findBlockers says why a cutover would be refused.
 func NewMonitor(s *session.Session, findBlockers func(context.Context, connect.Pair) ([]string, error)) *Monitor {
 	return &Monitor{session: s, findBlockers: findBlockers}
 }

@@ -1,3 +1,4 @@
+// Package follow keeps the copy current with logical replication, and measures its lag.
 package follow
 
 import (
@@ -35,7 +36,8 @@ func Start(ctx context.Context, s *session.Session, background *sync.WaitGroup, 
 		if err != nil {
 			return nil, fmt.Errorf("listen for the subscription: %w", err)
 		}
-		rel = relay.New(relay.Options{Backoff: connect.Backoff, Explain: func(err error) error { return explainFailure(s, err) }, Trusts: s.Member.IsBackend, Durable: s.Store.DurableLSN(),
+		rel = relay.New(relay.Options{Backoff: connect.Backoff, Trusts: s.Member.IsBackend, Durable: s.Store.DurableLSN(),
+			Explain: func(err error) error { return explainFailure(s, err) },
 			Dial: func(ctx context.Context, encoding string) (*pgconn.PgConn, error) {
 				c, err := dialSlot(ctx, s, encoding)
 				if _, lost := errors.AsType[*state.RestartError](err); lost {

@@ -18,15 +18,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/settings"
 )
 
-// This file turns an error of the copy into an obstacle.
-
 const FixRows = "correct or delete those rows on the source, or create the constraint again there as NOT VALID"
 
 func FixExcluded(schema string) string {
 	return "it needs schema " + schema + ": import that schema too, or drop the object on the source"
 }
 
-// Explain finds the fix for an error of the transfer.
+// Explain turns an error of the transfer into an obstacle with its fix.
 func (t *Transfer) Explain(ctx context.Context, err error) report.Obstacle {
 	if e, ok := errors.AsType[*report.ObstacleError](err); ok {
 		return e.Obstacle

@@ -1,3 +1,4 @@
+// Package transfer runs copyschema and copyrows in their order, for the first copy and for the check's rehearsal.
 package transfer
 
 import (
@@ -36,20 +37,20 @@ type Transfer struct {
 	untried []string       // tables whose checks need rows that the sample lacks
 }
 
-// outcome is how the copy differs from the source.
-type outcome struct {
+// Outcome is how the copy differs from the source.
+type Outcome struct {
 	Baseline catalog.Baseline
 	Notes    []string
 }
 
-// ReadSourceSchema must precede run and the creation of its snapshot.
+// ReadSourceSchema must precede Run and the creation of its snapshot.
 func (t *Transfer) ReadSourceSchema(ctx context.Context) (err error) {
 	t.before, err = catalog.ReadSchema(ctx, t.Pair.Source, t.Publication)
 	return err
 }
 
-// Run closes snap's connection. Without one, it takes a snapshot of its own.
-func (t *Transfer) Run(ctx context.Context, snap connect.Snapshot) (o outcome, err error) {
+// Run copies the schema and the rows as of snap, and closes snap's connection. With a zero snap, it takes a snapshot of its own.
+func (t *Transfer) Run(ctx context.Context, snap connect.Snapshot) (o Outcome, err error) {
 	t.began = true
 	holder, err := t.Source.Connect(ctx)
 	if err != nil {

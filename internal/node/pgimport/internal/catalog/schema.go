@@ -19,6 +19,7 @@ var schemaSQL string
 // A missing object reads as zero.
 type Schema map[string]int64
 
+// ReadSchema hashes every object that users have created, except the import's publication.
 func ReadSchema(ctx context.Context, c *pgx.Conn, publication string) (Schema, error) {
 	return ReadHashes(ctx, c, publication, false)
 }

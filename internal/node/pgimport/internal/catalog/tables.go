@@ -1,3 +1,4 @@
+// Package catalog reads a database's tables and the hashes of its schema. It also holds the SQL fragments that several steps share.
 package catalog
 
 import (
@@ -163,7 +164,7 @@ func (t Table) PreludeSQL() string {
 		SELECT FROM ONLY ` + t.Name + ` LIMIT 0; SET LOCAL search_path = pg_catalog, pg_temp; `
 }
 
-// lookupsSQL is true if table c, or the domain of one of its columns, has such a constraint.
+// lookupsSQL is true if table c, or the domain of one of its columns, has a check constraint that calls a user's function.
 const lookupsSQL = `c.oid IN (SELECT coalesce(attrelid, conrelid) FROM pg_constraint k
 	JOIN pg_depend ON classid = k.tableoid AND objid = k.oid AND refclassid = 'pg_proc'::regclass AND refobjid >= 16384
 	LEFT JOIN pg_attribute ON contypid <> 0 AND atttypid = contypid WHERE contype = 'c')`

@@ -1,3 +1,4 @@
+// Package connect opens sessions on the source and on the target, with settings that make both print values alike.
 package connect
 
 import (
@@ -138,7 +139,7 @@ type Source struct {
 	dir      string   // holds the TLS files
 }
 
-// OpenSource writes the TLS files to tmpfs. The caller must call close.
+// OpenSource writes the TLS files to tmpfs. The caller must call Close.
 func (h *Member) OpenSource(ctx context.Context, info conninfo.Info, name string) (*Source, error) {
 	s := &Source{Params: maps.Clone(info.Params), Password: info.Password}
 	s.Params["application_name"] = name
@@ -382,6 +383,7 @@ func Backoff(failures int) time.Duration {
 	return min(time.Second<<min(max(failures-1, 0), 5), 30*time.Second)
 }
 
+// MakeScratchDir replaces dir with an empty directory that the Postgres user owns.
 func MakeScratchDir(in localpg.Install, dir string) error {
 	parent, err := os.OpenRoot(filepath.Dir(dir))
 	if err != nil {

@@ -1,3 +1,4 @@
+// Package pgsql quotes names, runs queries and classifies their errors. It knows nothing about imports.
 package pgsql
 
 import (
@@ -37,7 +38,7 @@ func Pretty(s string) string {
 
 func List(names []string) string { return Pretty(strings.Join(names, ", ")) }
 
-// ShortList is list for messages that need not be complete.
+// ShortList is List for messages that need not be complete.
 func ShortList(names []string) string {
 	const most = 10
 	if len(names) > most {

@@ -1,3 +1,4 @@
+// Package report holds what an import tells its user: obstacles, notes and failures.
 package report
 
 import (
@@ -28,6 +29,7 @@ type Report struct {
 	Notes     []string   `json:"notes"` // what is carried in another way, or not at all
 }
 
+// AddObstacle refuses the import. problem says what is wrong, and fix what to do. Neither ends with a period.
 func (r *Report) AddObstacle(problem, fix string) {
 	r.Obstacles = append(r.Obstacles, Obstacle{Problem: problem, Fix: fix})
 }
@@ -62,6 +64,7 @@ type Failure struct {
 
 func (f *Failure) Error() string { return f.Text }
 
+// Refuse returns a Failure of the kind Refused.
 func Refuse(format string, args ...any) error {
 	return &Failure{Refused, fmt.Sprintf(format, args...)}
 }

@@ -8,8 +8,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
 )
 
-// This file decides which rights of the source's roles reach the cluster.
-
 // ImportRole is the role that the manual and every fix create on the source. It is never carried.
 const ImportRole = "holdfast_import"
 
@@ -36,7 +34,7 @@ type Carried struct {
 	withheld []string // from self
 }
 
-// carry takes the role that the import connects as, and the result of definersSQL. A superuser
+// carry decides which rights reach the cluster. It takes the role that the import connects as, and the result of definersSQL. A superuser
 // counts as the user's own if the import's role is a member of it, which no provider allows.
 func carry(source []Role, self string, definers []string) Carried {
 	c := Carried{self: self}

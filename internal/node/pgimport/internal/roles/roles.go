@@ -1,3 +1,4 @@
+// Package roles decides which of the source's roles, memberships and passwords the cluster gets, and tries their logins.
 package roles
 
 import (
@@ -19,7 +20,7 @@ type Role struct {
 	Attributes string // for CREATE ROLE
 	Login      bool
 	Super      bool
-	WasSuper   bool     // on its own server, whatever carry makes of it
+	WasSuper   bool     // on its own server, even if carry removes the attribute
 	Bootstrap  bool     // initdb created it
 	Held       bool     // the session's role is a member
 	Named      bool     // by an object, a grant or a policy of this database

@@ -1,3 +1,4 @@
+// Package session holds the connections that the steps of an import share, and their time limits.
 package session
 
 import (

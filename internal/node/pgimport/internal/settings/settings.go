@@ -1,3 +1,4 @@
+// Package settings reads the settings of servers, databases and roles, and writes them as statements.
 package settings
 
 import (
@@ -13,9 +14,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 )
-
-// This file gives the target the database's settings. They apply from the start, because indexes,
-// constraints, generated columns and materialized views can depend on them.
 
 // Names are the settings that roles and databases can have on the target, in lower case.
 type Names []string

@@ -1,3 +1,4 @@
+// Package state defines an import's phases and stores its state in the cluster.
 package state
 
 import (
@@ -142,6 +143,7 @@ func (s State) AfterAbort(force bool) (State, error) {
 // maxFailures keeps an import that cannot succeed from dumping the source again and again.
 const maxFailures = 3
 
+// Restart returns to the phase copying, or aborts after maxFailures attempts.
 func (s *State) Restart(reason string) {
 	if s.Phase.SourceMayBeClosed() { // the source must be reopened first, or is no longer needed
 		return
