@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
-var phases = []state.Phase{state.PhaseNone, state.PhaseCopying, state.PhaseStreaming, state.PhaseCopied, state.PhaseCutover, state.PhaseCleanup, state.PhaseDone, state.PhaseAborting, state.PhaseAborted, state.PhaseFailed}
+var phases = []state.Phase{state.PhaseNone, state.PhaseCopying, state.PhaseStreaming, state.PhaseCopied, state.PhaseCutover,
+	state.PhaseCleanup, state.PhaseDone, state.PhaseAborting, state.PhaseAborted, state.PhaseFailed}
 
 func TestReadyNeedsEverything(t *testing.T) {
 	healthy := func() (state.State, activity) {

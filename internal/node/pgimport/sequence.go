@@ -116,8 +116,8 @@ func (a *attempt) firstCopy(ctx context.Context) error {
 	if p.Target, err = s.Member.Connect(ctx, st.Database, nil); err != nil {
 		return err
 	}
-	t := &transfer.Transfer{Spec: st.Spec, Pair: p, Source: s.Source, Target: s.Member.Server(), Dir: s.Member.ScratchDir(), Publication: st.Name(), SetStep: s.SetStep,
-		Prepare: func(ctx context.Context) error { return a.preparer.Prepare(ctx, p) }}
+	t := &transfer.Transfer{Spec: st.Spec, Pair: p, Source: s.Source, Target: s.Member.Server(), Dir: s.Member.ScratchDir(), Publication: st.Name(),
+		SetStep: s.SetStep, Prepare: func(ctx context.Context) error { return a.preparer.Prepare(ctx, p) }}
 	if err := a.runTransfer(ctx, t); err != nil {
 		return t.AfterFailure(ctx, err)
 	}

@@ -136,7 +136,8 @@ func describe(st state.State, a activity) Status {
 		}
 	}
 	if len(st.KeptRoles) > 0 {
-		s.Notes = []string{"These roles of the import have objects or privileges in other databases, so they stay, without a login or memberships: " + pgsql.List(st.KeptRoles) + "."}
+		s.Notes = []string{"These roles of the import have objects or privileges in other databases, so they stay, without a login or memberships: " +
+			pgsql.List(st.KeptRoles) + "."}
 	}
 	if !st.Phase.Active() {
 		return s

@@ -73,14 +73,17 @@ type sourceFacts struct {
 }
 
 const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS version, quote_ident(current_user) AS user, quote_ident(datname) AS database,
-	pg_database_size(d.oid) AS bytes, pg_is_in_recovery() AS standby, pg_has_role(datdba, 'USAGE') AS ownsdatabase, has_database_privilege(d.oid, 'CREATE') AS cancreate,
-	current_setting('wal_level') AS wallevel, current_setting('synchronous_standby_names') AS synchronousnames, current_setting('max_slot_wal_keep_size', true) AS slotcap,
+	pg_database_size(d.oid) AS bytes, pg_is_in_recovery() AS standby, pg_has_role(datdba, 'USAGE') AS ownsdatabase, ` +
+	`has_database_privilege(d.oid, 'CREATE') AS cancreate,
+	current_setting('wal_level') AS wallevel, current_setting('synchronous_standby_names') AS synchronousnames, ` +
+	`current_setting('max_slot_wal_keep_size', true) AS slotcap,
 	CASE WHEN me.rolsuper THEN -1 ELSE coalesce(least(nullif(datconnlimit, -1), nullif(me.rolconnlimit, -1)), -1) END AS connectionlimit,
 	current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS freeslots,
 	current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) AS freesenders,
 	ARRAY(SELECT quote_ident(rolname) FROM pg_roles r WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(r.oid, d.oid, 'CONNECT')
 		AND NOT pg_has_role(r.oid, 'USAGE') AND NOT pg_has_role('pg_signal_backend', 'USAGE') ORDER BY 1) AS unstoppable,
-	(SELECT json_object_agg(` + catalog.RelationNameSQL + `, quote_ident(pg_get_userbyid(CASE WHEN has_table_privilege(c.oid, 'SELECT') THEN nspowner ELSE relowner END)))
+	(SELECT json_object_agg(` + catalog.RelationNameSQL +
+	`, quote_ident(pg_get_userbyid(CASE WHEN has_table_privilege(c.oid, 'SELECT') THEN nspowner ELSE relowner END)))
 		FROM ` + catalog.UserRelationsSQL + ` WHERE relkind IN ('r', 'p', 'S') AND ` + catalog.HasUserDataSQL + `
 		AND NOT (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE'))) AS unreadable,
 	me.rolsuper OR me.rolreplication OR EXISTS (SELECT FROM pg_roles WHERE rolname = 'rds_replication' AND pg_has_role(oid, 'USAGE')) AS mayreplicate,
@@ -100,12 +103,15 @@ const sourceFactsSQL = `SELECT current_setting('server_version_num')::int AS ver
 			WHERE refclassid = 'pg_collation'::regclass AND objid >= 16384)) AS collations,
 	ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setdatabase IN (0, d.oid)) AS settings,
 	ARRAY(SELECT ` + catalog.RelationNameSQL + ` FROM ` + catalog.UserRelationsSQL + ` WHERE relkind = 'm' ORDER BY 1) AS matviews,
-	ARRAY(SELECT ` + catalog.RelationNameSQL + ` FROM ` + catalog.UserRelationsSQL + ` WHERE relkind = 'r' AND NOT ` + catalog.HasUserDataSQL + ` ORDER BY 1) AS extensiontables,
+	ARRAY(SELECT ` + catalog.RelationNameSQL + ` FROM ` + catalog.UserRelationsSQL + ` WHERE relkind = 'r' AND NOT ` +
+	catalog.HasUserDataSQL + ` ORDER BY 1) AS extensiontables,
 	ARRAY(SELECT format('%I on %s', conname, contypid::regtype) FROM pg_constraint JOIN pg_namespace n ON n.oid = connamespace
 		WHERE contypid <> 0 AND NOT convalidated AND NOT ` + catalog.ExcludedSQL + ` ORDER BY 1) AS uncheckeddomains,
-	(SELECT json_object_agg(` + catalog.RelationNameSQL + `, names) FROM ` + catalog.UserRelationsSQL + ` JOIN (SELECT conrelid, string_agg(quote_ident(conname), ' and ' ORDER BY conname) AS names
+	(SELECT json_object_agg(` + catalog.RelationNameSQL + `, names) FROM ` + catalog.UserRelationsSQL +
+	` JOIN (SELECT conrelid, string_agg(quote_ident(conname), ' and ' ORDER BY conname) AS names
 		FROM pg_constraint WHERE contype IN ('c', 'n') AND NOT convalidated GROUP BY 1) k ON conrelid = c.oid) AS uncheckedtables,
-	ARRAY(SELECT quote_ident(spcname) FROM pg_tablespace WHERE spcname !~ '^pg_' AND oid IN (SELECT reltablespace FROM pg_class UNION SELECT dattablespace) ORDER BY 1) AS tablespaces,
+	ARRAY(SELECT quote_ident(spcname) FROM pg_tablespace WHERE spcname !~ '^pg_' AND oid IN (SELECT reltablespace ` +
+	`FROM pg_class UNION SELECT dattablespace) ORDER BY 1) AS tablespaces,
 	ARRAY(` + cutover.SubscriptionsSQL + ` ORDER BY 1) AS subscriptions,
 	ARRAY(SELECT slot_name FROM pg_replication_slots WHERE database = datname ORDER BY 1) AS slots,
 	ARRAY(SELECT oid::regprocedure FROM pg_proc WHERE proname IN ('pg_terminate_backend', 'pg_logical_emit_message') AND oid < 16384
@@ -120,7 +126,8 @@ type targetFacts struct {
 	Extensions                   map[string]string // default versions by name
 }
 
-const targetFactsSQL = `SELECT ` + pgsql.MajorSQL + ` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
+const targetFactsSQL = `SELECT ` + pgsql.MajorSQL +
+	` AS major, ARRAY(SELECT rolname FROM pg_roles) AS roles, ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper) AS superusers,
 	ARRAY(SELECT rolname FROM pg_roles WHERE rolbypassrls AND NOT rolsuper) AS bypassers,
 	current_setting('max_logical_replication_workers')::int - (SELECT count(*) FROM pg_subscription WHERE subenabled) AS freeworkers,
 	(SELECT json_object_agg(name, default_version) FROM pg_available_extensions) AS extensions`
@@ -154,7 +161,8 @@ func gather(ctx context.Context, h *connect.Member, src *connect.Source, spec st
 	}
 	if f.connectErr == nil {
 		f.members = probe(ctx, Needs{Source: spec.Source, Extensions: slices.Sorted(maps.Keys(f.source.Extensions)),
-			Locales: slices.Compact([]string{f.database.Collate, f.database.CType}), Collations: f.source.Collations, ICU: f.database.Provider == "i", Libraries: f.libraries})
+			Locales:    slices.Compact([]string{f.database.Collate, f.database.CType}),
+			Collations: f.source.Collations, ICU: f.database.Provider == "i", Libraries: f.libraries})
 	}
 	return f, nil
 }
@@ -266,7 +274,8 @@ func ProbeMember(ctx context.Context, h *connect.Member, needs Needs) (m MemberF
 // readLibraries returns the libraries of the user's C functions, and those that logins preload.
 func readLibraries(ctx context.Context, source *pgx.Conn, carried []roles.Role) ([]string, error) {
 	libraries, err := pgsql.Column[string](ctx, source, `SELECT DISTINCT probin FROM pg_proc c JOIN pg_namespace n ON n.oid = pronamespace
-		WHERE c.oid >= 16384 AND probin IS NOT NULL AND NOT `+catalog.ExcludedSQL+` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')`)
+		WHERE c.oid >= 16384 AND probin IS NOT NULL AND NOT `+catalog.ExcludedSQL+
+		` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')`)
 	if err != nil {
 		return nil, err
 	}
@@ -274,7 +283,8 @@ func readLibraries(ctx context.Context, source *pgx.Conn, carried []roles.Role) 
 	if err != nil {
 		return nil, err
 	}
-	assignments, err := pgsql.Column[string](ctx, source, `SELECT unnest(setconfig) FROM pg_db_role_setting s LEFT JOIN pg_roles r ON r.oid = setrole, pg_database d
+	assignments, err := pgsql.Column[string](ctx, source,
+		`SELECT unnest(setconfig) FROM pg_db_role_setting s LEFT JOIN pg_roles r ON r.oid = setrole, pg_database d
 		WHERE datname = current_database() AND setdatabase IN (0, d.oid) AND (setrole = 0 OR rolname = ANY ($1::text[]))`, logins)
 	for _, setting := range assignments {
 		if items, ok := strings.CutPrefix(setting, "session_preload_libraries="); ok {

@@ -51,14 +51,16 @@ const (
 		WHERE relkind IN ('r', 'p') AND NOT relispartition AND NOT ` + catalog.InExtensionSQL + `
 	), fn AS (
 		SELECT p.oid::regprocedure::text AS name, prosrc, prosecdef, proowner FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
-		WHERE p.oid >= 16384 AND NOT ` + catalog.ExcludedSQL + ` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
+		WHERE p.oid >= 16384 AND NOT ` + catalog.ExcludedSQL +
+		` AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
 	) SELECT ARRAY(SELECT name FROM col WHERE base <> 'oid' OR fallback ` + readsIDSQL + ` ORDER BY 1) AS transactionids,
 		ARRAY(SELECT name FROM col WHERE base = 'oid' ORDER BY 1) AS objectids,
 		ARRAY(SELECT name FROM fn WHERE prosrc ` + readsIDSQL + ` ORDER BY 1) AS idreaders,
 		ARRAY(SELECT json_build_object('name', name, 'body', prosrc) FROM fn
 			WHERE EXISTS (SELECT FROM unnest($1::text[]) word WHERE strpos(lower(prosrc), lower(word)) > 0) ORDER BY name) AS functions,
 		ARRAY(SELECT json_build_object('name', name, 'owner', pg_get_userbyid(proowner)) FROM (SELECT name, proowner FROM fn WHERE prosecdef
-			UNION SELECT ` + catalog.RelationNameSQL + `, relowner FROM ` + catalog.UserRelationsSQL + ` WHERE relhasrules AND NOT ` + catalog.InExtensionSQL + `) o ORDER BY name) AS delegates,
+			UNION SELECT ` + catalog.RelationNameSQL + `, relowner FROM ` + catalog.UserRelationsSQL +
+		` WHERE relhasrules AND NOT ` + catalog.InExtensionSQL + `) o ORDER BY name) AS delegates,
 		ARRAY(SELECT pubname FROM pg_publication ORDER BY 1) AS publications, ARRAY(SELECT slot_name FROM pg_replication_slots WHERE active) AS activeslots,
 		(SELECT to_json(f) FROM (` + featuresSQL + `) f) AS features`
 )
@@ -84,10 +86,12 @@ func (h hazards) qualifiedBy(prefix string, parts int) (names []string) {
 
 func describeHazards(r *report.Report, spec state.Spec, f facts) {
 	h := f.hazards
-	r.AddNote("These columns hold transaction IDs or WAL positions of the source. This cluster counts on its own, so new rows can sort before old ones, and old ones can "+
-		"seem uncommitted. Let their consumers finish before the cutover, and reset the values and the consumers' positions after it", h.TransactionIDs)
+	r.AddNote("These columns hold transaction IDs or WAL positions of the source. This cluster counts on its own, "+
+		"so new rows can sort before old ones, and old ones can seem uncommitted. "+
+		"Let their consumers finish before the cutover, and reset the values and the consumers' positions after it", h.TransactionIDs)
 	r.AddNote("These functions read transaction IDs, which do not continue from the source's here; check what they store", h.IDReaders)
-	r.AddNote("These columns have type oid. Large objects keep their OIDs, but tables, roles and other objects get new ones; a type such as regclass is carried by name", h.ObjectIDs)
+	r.AddNote("These columns have type oid. Large objects keep their OIDs, but tables, roles and other objects get new ones; "+
+		"a type such as regclass is carried by name", h.ObjectIDs)
 	for _, schema := range spec.ExcludeSchemas {
 		r.AddNote("These functions name the excluded schema "+schema+", and fail here when they use it", h.qualifiedBy(schema, 2))
 	}
@@ -114,7 +118,8 @@ func describeHazards(r *report.Report, spec state.Spec, f facts) {
 	if own := slices.DeleteFunc(slices.Clone(h.Publications), state.IsImportName); len(own) > 0 && losesLogical {
 		settings = append(settings, "wal_level=logical (for the publications "+strings.Join(own, " and ")+")")
 	}
-	r.AddNote("These features are on at the source and off here. If the application needs them, use `holdfast config set` and `holdfast restart --rolling` before the cutover", settings)
+	r.AddNote("These features are on at the source and off here. If the application needs them, "+
+		"use `holdfast config set` and `holdfast restart --rolling` before the cutover", settings)
 	if h.Features.CommitTimes {
 		r.Notes = append(r.Notes, "The commit timestamps of existing rows are not carried.")
 	}
@@ -150,7 +155,8 @@ func describeRoles(r *report.Report, spec state.Spec, f facts) {
 		}
 	}
 	r.AddNote("These roles exist in this cluster, and keep their passwords and attributes", kept)
-	r.AddNote("Their passwords here may not be the source's, so the cutover waits until you set these again, after the start", f.roleSets.UnverifiedPasswords(spec, f.passwordsReadable))
+	r.AddNote("Their passwords here may not be the source's, so the cutover waits until you set these again, after the start",
+		f.roleSets.UnverifiedPasswords(spec, f.passwordsReadable))
 	r.AddNote("These attributes of theirs differ from the source's; change them here with ALTER ROLE if they should not", f.roleSets.ChangedAttributes())
 	r.AddNote("These roles have BYPASSRLS here, so row-level security will not apply to them", bypassing)
 	r.AddNote("These are superusers here but not on the source, so their members and SECURITY DEFINER functions gain rights", promoted)
@@ -202,8 +208,8 @@ func describeRest(r *report.Report, f facts) {
 		r.Notes = append(r.Notes, fmt.Sprintf("The large objects (%d) are compared, and copied if they have changed, while writes are stopped.", s.LargeObjects))
 	}
 	if !s.ConfigReadable {
-		r.Notes = append(r.Notes, "The source's configuration files are unreadable, so a custom setting in them, such as app.tenant, is carried only if the schema or an extension names it. "+
-			"Repeat any other with ALTER DATABASE ... SET on the source.")
+		r.Notes = append(r.Notes, "The source's configuration files are unreadable, so a custom setting in them, "+
+			"such as app.tenant, is carried only if the schema or an extension names it. Repeat any other with ALTER DATABASE ... SET on the source.")
 	}
 	r.AddNote("These materialized views are refreshed at the cutover", s.Matviews)
 	if s.Extensions["pg_cron"] != "" {
@@ -213,7 +219,8 @@ func describeRest(r *report.Report, f facts) {
 	r.AddNote("Privileges on these server settings are left out", s.SettingGrants)
 	r.AddNote("Objects in these tablespaces move to the default tablespace", s.Tablespaces)
 	r.AddNote("These subscriptions are left out; disable them before the cutover and create them here afterwards", s.Subscriptions)
-	r.AddNote("These logical replication slots stay on the source, so their consumers must start again", slices.DeleteFunc(slices.Clone(s.Slots), state.IsImportName))
+	r.AddNote("These logical replication slots stay on the source, so their consumers must start again",
+		slices.DeleteFunc(slices.Clone(s.Slots), state.IsImportName))
 	r.AddNote("A cutover cannot stop superusers; without --allow-superuser it is refused while these are connected", s.SuperuserSessions)
 	r.AddNote("These databases of the source are not part of this import", s.OtherDatabases)
 }

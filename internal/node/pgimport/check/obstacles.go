@@ -29,16 +29,19 @@ func judge(spec state.Spec, f facts) report.Report {
 	}
 	judgeTarget(&r, spec, f) // the name of the database, and this cluster's settings
 	if f.connectErr != nil {
-		r.AddObstacle(f.connectErr.Error(), "check the connection string, the password, the role's CONNECT privilege and the source's pg_hba.conf; every member must be able to connect")
+		r.AddObstacle(f.connectErr.Error(),
+			"check the connection string, the password, the role's CONNECT privilege and the source's pg_hba.conf; every member must be able to connect")
 		return r
 	}
 	if major := f.source.Version / 10000; major < minSourceMajor {
 		r.AddObstacle(fmt.Sprintf("the source runs PostgreSQL %d", major), fmt.Sprintf("upgrade it to %d or later, or use pg_dump and pg_restore", minSourceMajor))
 		return r
 	} else if major > postgres.MaxMajor {
-		r.AddObstacle(fmt.Sprintf("the source runs PostgreSQL %d, and this holdfast supports up to %d", major, postgres.MaxMajor), "wait for a holdfast that supports it")
+		r.AddObstacle(fmt.Sprintf("the source runs PostgreSQL %d, and this holdfast supports up to %d", major, postgres.MaxMajor),
+			"wait for a holdfast that supports it")
 	} else if major > f.target.Major {
-		r.AddObstacle(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major), fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
+		r.AddObstacle(fmt.Sprintf("the source runs PostgreSQL %d, and this cluster the older %d", major, f.target.Major),
+			fmt.Sprintf("use a cluster with PostgreSQL %d or later", major))
 	}
 	judgeExclusions(&r, spec, f)
 	judgeLeftovers(&r, f)
@@ -72,7 +75,8 @@ func judgeTarget(r *report.Report, spec state.Spec, f facts) {
 		r.Notes = append(r.Notes, "The empty database "+name+" of this cluster is replaced. Its sessions end when the copy begins.")
 	}
 	if !spec.Offline && f.target.FreeWorkers < 1 {
-		r.AddObstacle("this cluster has no free logical replication worker", "raise max_logical_replication_workers with `holdfast config set`, then `holdfast restart --rolling`")
+		r.AddObstacle("this cluster has no free logical replication worker",
+			"raise max_logical_replication_workers with `holdfast config set`, then `holdfast restart --rolling`")
 	}
 }
 
@@ -80,7 +84,8 @@ func judgeExclusions(r *report.Report, spec state.Spec, f facts) {
 	for _, name := range spec.ExcludeSchemas {
 		system := strings.HasPrefix(name, "pg_") || name == "information_schema"
 		if system || !slices.Contains(f.source.Schemas, name) {
-			r.AddObstacle("the source has no schema "+pgsql.Ident(name)+" that can be left out", "give --exclude-schema the exact name of one schema, and repeat it for more")
+			r.AddObstacle("the source has no schema "+pgsql.Ident(name)+" that can be left out",
+				"give --exclude-schema the exact name of one schema, and repeat it for more")
 		}
 	}
 	r.AddNote("These schemas are left out, with the extensions in them", spec.ExcludeSchemas)
@@ -93,7 +98,8 @@ func (f facts) rightFix(spec state.Spec, statement string) string {
 		return statement
 	}
 	s, attributes := f.source, "LOGIN"
-	groups := slices.Concat([]string{s.User, pgsql.Ident(f.database.Owner), pgsql.Ident("pg_signal_backend")}, s.LargeObjectOwners, slices.Collect(maps.Values(s.Unreadable)))
+	groups := slices.Concat([]string{s.User, pgsql.Ident(f.database.Owner), pgsql.Ident("pg_signal_backend")},
+		s.LargeObjectOwners, slices.Collect(maps.Values(s.Unreadable)))
 	if !spec.Offline {
 		for _, t := range slices.Concat(f.routes[catalog.Replicated], f.routes[catalog.Keyless]) {
 			groups = append(groups, s.Unowned[t.Name])
@@ -110,7 +116,8 @@ func (f facts) rightFix(spec state.Spec, statement string) string {
 		return name == "" || catalog.IsProviderRole(pgsql.Pretty(name)) || name == pgsql.Ident("pg_database_owner")
 	})
 	slices.Sort(groups)
-	return "CREATE ROLE " + roles.ImportRole + " " + attributes + " IN ROLE " + strings.Join(slices.Compact(groups), ", ") + "; set its password, and import as that role"
+	return "CREATE ROLE " + roles.ImportRole + " " + attributes + " IN ROLE " +
+		strings.Join(slices.Compact(groups), ", ") + "; set its password, and import as that role"
 }
 
 // membershipFix is rightFix for a membership in the owner of an object. table may be empty.
@@ -160,18 +167,21 @@ func judgePrivileges(r *report.Report, spec state.Spec, f facts) {
 		r.AddObstacle(who+" cannot read "+pgsql.Pretty(name), f.membershipFix(spec, s.Unreadable[name], name))
 	}
 	if len(s.RowSecurity) > 0 {
-		r.AddObstacle("row-level security hides rows of "+pgsql.ShortList(s.RowSecurity)+" from "+who, f.rightFix(spec, "ALTER ROLE "+roles.ImportRole+" BYPASSRLS;"))
+		r.AddObstacle("row-level security hides rows of "+pgsql.ShortList(s.RowSecurity)+" from "+who,
+			f.rightFix(spec, "ALTER ROLE "+roles.ImportRole+" BYPASSRLS;"))
 	}
 	for _, owner := range s.LargeObjectOwners {
 		r.AddObstacle(who+" cannot read the large objects of "+pgsql.Pretty(owner), f.membershipFix(spec, owner, ""))
 	}
 	for _, function := range s.Forbidden {
 		if !spec.Offline || !strings.Contains(function, "pg_logical_") {
-			r.AddObstacle(who+" may not call "+pgsql.Pretty(function)+", which the cutover needs", f.rightFix(spec, "GRANT EXECUTE ON FUNCTION "+function+" TO "+roles.ImportRole+";"))
+			r.AddObstacle(who+" may not call "+pgsql.Pretty(function)+", which the cutover needs",
+				f.rightFix(spec, "GRANT EXECUTE ON FUNCTION "+function+" TO "+roles.ImportRole+";"))
 		}
 	}
 	if need := 2*spec.Jobs + 3; s.ConnectionLimit >= 0 && s.ConnectionLimit < need {
-		r.AddObstacle(fmt.Sprintf("a connection limit of %d on the source's role or database is below the %d that the import may need", s.ConnectionLimit, need), "raise it, or lower --jobs")
+		r.AddObstacle(fmt.Sprintf("a connection limit of %d on the source's role or database is below the %d that the import may need",
+			s.ConnectionLimit, need), "raise it, or lower --jobs")
 	}
 }
 
@@ -202,7 +212,8 @@ func judgeReplication(r *report.Report, spec state.Spec, f facts) {
 	}
 	// The comparison before the cutover takes the second of each.
 	if s.FreeSlots < 2 {
-		r.AddObstacle(fmt.Sprintf("the source has %d free replication slots, and the import needs 2", s.FreeSlots), "raise max_replication_slots, or drop unused slots"+orOffline)
+		r.AddObstacle(fmt.Sprintf("the source has %d free replication slots, and the import needs 2", s.FreeSlots),
+			"raise max_replication_slots, or drop unused slots"+orOffline)
 	}
 	if s.FreeSenders < 2 {
 		r.AddObstacle(fmt.Sprintf("the source has %d free WAL senders, and the import needs 2", s.FreeSenders), "raise max_wal_senders"+orOffline)
@@ -211,7 +222,8 @@ func judgeReplication(r *report.Report, spec state.Spec, f facts) {
 		r.AddObstacle("synchronous_standby_names on the source contains *, so its commits could wait for the import", "list the standbys by name"+orOffline)
 	}
 	if !s.CanCreate {
-		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not create a publication", f.rightFix(spec, "GRANT CREATE ON DATABASE "+s.Database+" TO "+roles.ImportRole+";"))
+		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not create a publication",
+			f.rightFix(spec, "GRANT CREATE ON DATABASE "+s.Database+" TO "+roles.ImportRole+";"))
 	}
 	if len(s.Prepared) > 0 {
 		r.AddObstacle("a new slot would wait for the prepared transactions "+pgsql.ShortList(s.Prepared), "finish them with COMMIT PREPARED or ROLLBACK PREPARED")
@@ -300,7 +312,8 @@ func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 			need = max(need, scratchBytes)
 		}
 		if m.FreeBytes < need {
-			r.AddObstacle(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)), "free or add disk space")
+			r.AddObstacle(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)),
+				"free or add disk space")
 		}
 		if m.Revision < state.Revision && needsRevision {
 			r.AddObstacle("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")

@@ -187,7 +187,8 @@ func startScratch(ctx context.Context, h *connect.Member, t *transfer.Transfer) 
 	if err := connect.MakeScratchDir(t.Programs, t.Dir); err != nil {
 		return nil, err
 	}
-	if _, err := localpg.Output(t.Programs.Command(ctx, t.Dir, "initdb", "--no-sync", "--username", connect.Superuser, "--encoding=UTF8", "--locale=C", "--auth=trust", "data")); err != nil {
+	initdb := t.Programs.Command(ctx, t.Dir, "initdb", "--no-sync", "--username", connect.Superuser, "--encoding=UTF8", "--locale=C", "--auth=trust", "data")
+	if _, err := localpg.Output(initdb); err != nil {
 		return nil, err
 	}
 	dir, err := os.OpenRoot(t.Dir)
@@ -232,8 +233,10 @@ func withOwnRoles(others []roles.Role) []roles.Role {
 // foreignKeysSQL returns a query for each foreign key that finds a violating row, the cheapest first.
 const foreignKeysSQL = `SELECT format('%I on %s', conname, conrelid::regclass) AS name, nspname AS schema, ` + catalog.ExcludedSQL + ` AS excluded,
 	format('SELECT ROW(%s)::text FROM %s %s f WHERE %s AND NOT EXISTS (SELECT FROM %s %s p WHERE %s) LIMIT 1', k.columns,
-		CASE WHEN child.relkind = 'r' THEN 'ONLY' END, conrelid::regclass, k.filled, CASE WHEN parent.relkind = 'r' THEN 'ONLY' END, confrelid::regclass, k.equal) AS query
-FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace,
+		CASE WHEN child.relkind = 'r' THEN 'ONLY' END, conrelid::regclass, k.filled, ` +
+	`CASE WHEN parent.relkind = 'r' THEN 'ONLY' END, confrelid::regclass, k.equal) AS query
+FROM pg_constraint JOIN pg_class child ON child.oid = conrelid JOIN pg_class parent ON parent.oid = confrelid ` +
+	`JOIN pg_namespace ON pg_namespace.oid = parent.relnamespace,
 LATERAL (SELECT string_agg(format('f.%I', f.attname), ', ') AS columns, string_agg(format('f.%I IS NOT NULL', f.attname), ' AND ') AS filled,
 		string_agg(format('p.%I OPERATOR(%s.%s) f.%I%s', p.attname, oprnamespace::regnamespace, oprname, f.attname,
 			CASE WHEN p.attcollation <> f.attcollation THEN ' COLLATE ' || nullif(p.attcollation, 0)::regcollation END), ' AND ') AS equal
@@ -270,7 +273,8 @@ func findOrphans(ctx context.Context, r *report.Report, source *pgx.Conn) error 
 		case err != nil:
 			unchecked = append(unchecked, key.Name)
 		case len(results[1].Rows) > 0:
-			r.AddObstacle("rows violate foreign key "+pgsql.Pretty(key.Name)+", such as one with the key "+pgsql.Shorten(string(results[1].Rows[0][0])), transfer.FixRows)
+			r.AddObstacle("rows violate foreign key "+pgsql.Pretty(key.Name)+", such as one with the key "+pgsql.Shorten(string(results[1].Rows[0][0])),
+				transfer.FixRows)
 		}
 	}
 	if len(unchecked) > 0 {

@@ -137,7 +137,8 @@ func resumeCronJobs(ctx context.Context, s *session.Session) error {
 	if err := pgsql.Exec(ctx, c, "SET session_replication_role = origin"); err != nil {
 		return err
 	}
-	_, err = c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), database = current_database(), nodeport = current_setting('port')::int,
+	_, err = c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), `+
+		`database = current_database(), nodeport = current_setting('port')::int,
 		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs)
 	if err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable {
 		return err

@@ -53,10 +53,11 @@ func explainGenerated(ctx context.Context, t catalog.Table, p connect.Pair, name
 	}
 	fix := "keep the values with ALTER COLUMN " + name + " DROP EXPRESSION on the source's table, and let a trigger compute new ones"
 	if input != "" {
-		fix = "UPDATE " + t.Name + " SET " + input + "; recomputes the values on the source, and fires the table's triggers. If they must stay, or still differ, " + fix
+		fix = "UPDATE " + t.Name + " SET " + input +
+			"; recomputes the values on the source, and fires the table's triggers. If they must stay, or still differ, " + fix
 	}
-	return &report.ObstacleError{Obstacle: report.Obstacle{Problem: "generated column " + pgsql.Pretty(name) + " of " + pgsql.Pretty(t.Name) + " gets other values here than the source has stored, " +
-		"because a function, dictionary or setting that it uses has changed or differs", Fix: fix}}
+	return &report.ObstacleError{Obstacle: report.Obstacle{Problem: "generated column " + pgsql.Pretty(name) + " of " + pgsql.Pretty(t.Name) +
+		" gets other values here than the source has stored, because a function, dictionary or setting that it uses has changed or differs", Fix: fix}}
 }
 
 // Matviews returns the views whose refresh has changed their number of rows.
@@ -128,13 +129,17 @@ func RightsNotes(ctx context.Context, b catalog.Baseline, p connect.Pair, public
 // DescribeCopy notes what pg_restore cannot reproduce.
 func DescribeCopy(ctx context.Context, r *report.Report, p connect.Pair) error {
 	const ownersSQL = `SELECT coalesce(json_object_agg(name, pg_get_userbyid(owner)), '{}') FROM ` + catalog.SuperuserObjectsSQL
-	const columnsSQL = `SELECT coalesce(json_object_agg(` + catalog.RelationNameSQL + `, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
-		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + catalog.UserRelationsSQL + ` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
+	const columnsSQL = `SELECT coalesce(json_object_agg(` + catalog.RelationNameSQL +
+		`, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + catalog.UserRelationsSQL +
+		` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
 	// copyschema.FindUndumped cannot see a change in the transaction that created the extension.
-	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
+	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), ` +
+		`concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
 		FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
 	for _, x := range []struct{ sql, text string }{
-		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " + connect.Superuser + " before the cutover"},
+		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " +
+			connect.Superuser + " before the cutover"},
 		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + connect.Superuser},
 		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
 	} {

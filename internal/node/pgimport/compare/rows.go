@@ -36,7 +36,8 @@ func ReplicatedTables(ctx context.Context, s *session.Session, pairs []connect.P
 	if e, ok := errors.AsType[*follow.ApplyError](rel.Status().Failure); ok {
 		return 0, report.Refuse("replication has stopped: %s", e.Text)
 	}
-	if err := session.Within(ctx, follow.CatchUpTimeout, "catching up", func(ctx context.Context) error { return follow.CatchUp(ctx, pairs[0].Source, rel) }); err != nil {
+	catchUp := func(ctx context.Context) error { return follow.CatchUp(ctx, pairs[0].Source, rel) }
+	if err := session.Within(ctx, follow.CatchUpTimeout, "catching up", catchUp); err != nil {
 		return 0, err
 	}
 	tables, _, err := follow.SplitTables(ctx, pairs[0], s.Store.State().Name())
@@ -62,7 +63,8 @@ func ReplicatedTables(ctx context.Context, s *session.Session, pairs []connect.P
 }
 
 // compareAtOneLSN returns the tables that differ between two snapshots of the same transactions.
-func compareAtOneLSN(ctx context.Context, s *session.Session, pairs []connect.Pair, rel *relay.Relay, tables []catalog.Table) (differing []catalog.Table, err error) {
+func compareAtOneLSN(ctx context.Context, s *session.Session, pairs []connect.Pair, rel *relay.Relay,
+	tables []catalog.Table) (differing []catalog.Table, err error) {
 	var holder connect.Pair // keeps the snapshots alive
 	defer func() { holder.Close() }()
 	if holder.Source, err = s.Source.Connect(ctx); err != nil {

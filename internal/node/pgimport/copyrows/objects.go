@@ -17,7 +17,8 @@ import (
 
 // SyncSequences copies the values of the sequences. They are final only after writes have stopped.
 func SyncSequences(ctx context.Context, p connect.Pair) error {
-	names, err := pgsql.Column[string](ctx, p.Source, "SELECT "+catalog.RelationNameSQL+" FROM "+catalog.UserRelationsSQL+" WHERE relkind = 'S' AND "+catalog.HasUserDataSQL)
+	names, err := pgsql.Column[string](ctx, p.Source, "SELECT "+catalog.RelationNameSQL+" FROM "+
+		catalog.UserRelationsSQL+" WHERE relkind = 'S' AND "+catalog.HasUserDataSQL)
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,8 @@ SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off`
 
 // Tables streams each table from the source into the target.
 // With sample it takes only the first rows, and returns the tables whose checks need rows that the sample lacks.
-func Tables(ctx context.Context, src *connect.Source, target connect.Server, spec state.Spec, snapshot string, tables []catalog.Table, sample bool) (untried []string, _ error) {
+func Tables(ctx context.Context, src *connect.Source, target connect.Server, spec state.Spec, snapshot string,
+	tables []catalog.Table, sample bool) (untried []string, _ error) {
 	pairs, closeAll, err := connect.OpenPairs(ctx, src, target, spec.Database, spec.Jobs)
 	if err != nil {
 		return nil, err
@@ -127,7 +128,7 @@ func SyncUnreplicated(ctx context.Context, s *session.Session, pairs []connect.P
 		return 0, err
 	}
 	s.SetStep("copying other tables, large objects and sequences " + when)
-	if err := connect.EachTable(ctx, pairs, tables, func(ctx context.Context, p connect.Pair, t catalog.Table) error { return syncTable(ctx, t, p) }); err != nil {
+	if err := connect.EachTable(ctx, pairs, tables, syncTable); err != nil {
 		return 0, err
 	}
 	if err := SyncLargeObjects(ctx, pairs[0]); err != nil {
@@ -137,7 +138,7 @@ func SyncUnreplicated(ctx context.Context, s *session.Session, pairs []connect.P
 }
 
 // syncTable replaces the target's rows with the source's if they differ, and checks the result.
-func syncTable(ctx context.Context, t catalog.Table, p connect.Pair) error {
+func syncTable(ctx context.Context, p connect.Pair, t catalog.Table) error {
 	return pgx.BeginTxFunc(ctx, p.Source, pgsql.RepeatableRead, func(pgx.Tx) error {
 		want, got, err := compare.Checksums(ctx, t, p)
 		if err != nil || want == got {
@@ -209,7 +210,8 @@ func replaceRows(ctx context.Context, t catalog.Table, p connect.Pair, empty, mo
 // Analyze covers partitioned tables, which vacuumdb and autovacuum skip. Each includes its partitions.
 func Analyze(ctx context.Context, c *pgx.Conn, target connect.Server, spec state.Spec) (failed []string, err error) {
 	tables, err := pgsql.Records[catalog.Table](ctx, c, `WITH remote AS (SELECT pg_partition_root(oid) FROM pg_class WHERE relkind = 'f' AND relispartition)
-		SELECT `+catalog.RelationNameSQL+` AS name FROM `+catalog.UserRelationsSQL+` WHERE CASE WHEN pg_partition_root(c.oid) IN (SELECT * FROM remote) THEN relkind = 'r'
+		SELECT `+catalog.RelationNameSQL+` AS name FROM `+catalog.UserRelationsSQL+
+		` WHERE CASE WHEN pg_partition_root(c.oid) IN (SELECT * FROM remote) THEN relkind = 'r'
 			ELSE relkind IN ('r', 'p', 'm') AND NOT relispartition END ORDER BY pg_relation_size(c.oid) DESC`)
 	if err != nil {
 		return nil, err

@@ -40,7 +40,8 @@ func createSQL(d catalog.Database, name string, targetMajor int) string {
 
 // databaseRightsSQL returns statements that give database $1 the owner and the privileges of the current one.
 var databaseRightsSQL = `SELECT format('ALTER DATABASE %I OWNER TO %I', $1::text, pg_get_userbyid(datdba)) || ` +
-	catalog.GrantsSQL("'DATABASE ' || quote_ident($1::text)", "datdba", "coalesce(datacl, acldefault('d', datdba))") + ` FROM pg_database WHERE datname = current_database()`
+	catalog.GrantsSQL("'DATABASE ' || quote_ident($1::text)", "datdba", "coalesce(datacl, acldefault('d', datdba))") +
+	` FROM pg_database WHERE datname = current_database()`
 
 // planDatabaseRights returns nothing if the target has the source's owner and privileges.
 func planDatabaseRights(ctx context.Context, p connect.Pair, name string) ([]string, error) {
@@ -65,7 +66,8 @@ func SyncDatabaseRights(ctx context.Context, p connect.Pair, name string) error 
 		return err
 	}
 	// The commit that ends the phase waits for the standbys.
-	return report.AsRefusal("copy the database's owner and privileges", pgsql.Exec(ctx, p.Target, "SET LOCAL synchronous_commit = off; "+strings.Join(statements, "; ")))
+	return report.AsRefusal("copy the database's owner and privileges",
+		pgsql.Exec(ctx, p.Target, "SET LOCAL synchronous_commit = off; "+strings.Join(statements, "; ")))
 }
 
 // OpenStatements give the target the source's owner, privileges, comment and connection limit.
@@ -187,7 +189,8 @@ func DropCopy(ctx context.Context, s *session.Session) error {
 		if placed == st.Database && replaced == st.ReplacedName() {
 			statements = append(statements, renameSQL(replaced, st.Database))
 		}
-		if err := renameDatabases(ctx, s, admin, []uint32{st.PlacedOID, st.ReplacedOID}, func(st *state.State) { st.PlacedOID, st.ReplacedOID = 0, 0 }, statements...); err != nil {
+		forget := func(st *state.State) { st.PlacedOID, st.ReplacedOID = 0, 0 }
+		if err := renameDatabases(ctx, s, admin, []uint32{st.PlacedOID, st.ReplacedOID}, forget, statements...); err != nil {
 			return err
 		}
 	}

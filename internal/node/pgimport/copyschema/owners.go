@@ -21,11 +21,13 @@ type ownership struct {
 
 // ownershipsSQL leaves out the objects of superusers: a trusted extension's C functions must not
 // pass to a role that is none here. A sequence comes after the table whose owner it must share.
-const ownershipsSQL = `SELECT upper(replace(replace(o.type, '-', ' '), 'statistics object', 'statistics')) AS kind, o.identity AS name, rolname::text AS owner FROM (
+const ownershipsSQL = `SELECT upper(replace(replace(o.type, '-', ' '), 'statistics object', 'statistics')) AS kind, ` +
+	`o.identity AS name, rolname::text AS owner FROM (
 	SELECT tableoid, oid, oid, extowner FROM pg_extension WHERE oid >= 16384
 	UNION ALL SELECT classid, objid, d.refobjid, r.oid FROM pg_depend d JOIN pg_shdepend s USING (classid, objid) JOIN pg_roles r ON r.oid = s.refobjid
 		WHERE d.deptype = 'e' AND s.deptype = 'o' AND NOT rolsuper AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-) m (classid, objid, extension, owner) JOIN pg_extension e ON e.oid = m.extension JOIN pg_roles r ON r.oid = m.owner, pg_identify_object(m.classid, m.objid, 0) o
+) m (classid, objid, extension, owner) JOIN pg_extension e ON e.oid = m.extension ` +
+	`JOIN pg_roles r ON r.oid = m.owner, pg_identify_object(m.classid, m.objid, 0) o
 WHERE rolname !~ '` + catalog.ProviderRoles + `' AND NOT ` + catalog.ExcludedExtensionSQL + ` ORDER BY o.type = 'sequence', 1, 2`
 
 // sql gives the object to its owner. PostgreSQL has no ALTER EXTENSION ... OWNER TO, so for an

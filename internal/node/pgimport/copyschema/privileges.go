@@ -54,7 +54,8 @@ const privilegesSQL = `WITH object (classid, objid, objsubid, kind, owner, acl, 
 	UNION ALL SELECT tableoid, oid, 0, 'SEQUENCE', relowner, relacl, acldefault('s', relowner), '' FROM pg_class WHERE relkind = 'S'
 	UNION ALL SELECT c.tableoid, c.oid, attnum, 'TABLE', relowner, attacl, '{}', format(' (%I)', attname) FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
 		WHERE attacl IS NOT NULL AND NOT attisdropped
-	UNION ALL SELECT tableoid, oid, 0, 'SCHEMA', nspowner, nspacl, acldefault('n', nspowner), '' FROM pg_namespace WHERE nspname NOT IN ('public', 'information_schema')
+	UNION ALL SELECT tableoid, oid, 0, 'SCHEMA', nspowner, nspacl, acldefault('n', nspowner), '' ` +
+	`FROM pg_namespace WHERE nspname NOT IN ('public', 'information_schema')
 	UNION ALL SELECT tableoid, oid, 0, 'TYPE', typowner, typacl, acldefault('T', typowner), '' FROM pg_type WHERE typacl IS NOT NULL
 	UNION ALL SELECT tableoid, oid, 0, 'LANGUAGE', lanowner, lanacl, acldefault('l', lanowner), '' FROM pg_language WHERE lanpltrusted
 	UNION ALL SELECT tableoid, oid, 0, 'FOREIGN DATA WRAPPER', fdwowner, fdwacl, acldefault('F', fdwowner), '' FROM pg_foreign_data_wrapper

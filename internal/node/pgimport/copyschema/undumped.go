@@ -104,7 +104,8 @@ func CompleteUserMappings(ctx context.Context, p connect.Pair) (unreadable []str
 			unreadable = append(unreadable, m.Role+" on "+m.Server)
 			continue
 		}
-		err = pgsql.ExecWithoutTriggers(ctx, p.Target, "ALTER USER MAPPING FOR "+pgsql.Ident(m.Role)+" SERVER "+pgsql.Ident(m.Server)+" OPTIONS ("+string(results[1].Rows[0][0])+")")
+		err = pgsql.ExecWithoutTriggers(ctx, p.Target, "ALTER USER MAPPING FOR "+pgsql.Ident(m.Role)+" SERVER "+
+			pgsql.Ident(m.Server)+" OPTIONS ("+string(results[1].Rows[0][0])+")")
 		if err != nil && !pgsql.IsUndefined(err) { // its server may be left out
 			return nil, fmt.Errorf("copy the user mapping of %s on %s: %w", m.Role, m.Server, err)
 		}

@@ -153,7 +153,8 @@ type finalState struct {
 }
 
 // stopWrites brings the target to the source's final state.
-func (sw *Switch) stopWrites(ctx context.Context, rel *relay.Relay, control *pgx.Conn, pairs []connect.Pair, f state.Fence, timeout time.Duration) (final finalState, err error) {
+func (sw *Switch) stopWrites(ctx context.Context, rel *relay.Relay, control *pgx.Conn, pairs []connect.Pair,
+	f state.Fence, timeout time.Duration) (final finalState, err error) {
 	limited, cancel := context.WithTimeoutCause(ctx, timeout, session.ErrTimeLimit)
 	defer cancel()
 	p, st := pairs[0], sw.Store.State()
@@ -255,7 +256,8 @@ func (sw *Switch) OpenPairs(ctx context.Context, allowSuperusers []string) ([]co
 type cronJobs struct{ Active, Idle []int64 }
 
 func readCronJobs(ctx context.Context, source *pgx.Conn) (cronJobs, error) {
-	installed, err := pgsql.Value[bool](ctx, source, "SELECT EXISTS (SELECT FROM pg_extension e WHERE extname = 'pg_cron' AND NOT "+catalog.ExcludedExtensionSQL+")")
+	installed, err := pgsql.Value[bool](ctx, source,
+		"SELECT EXISTS (SELECT FROM pg_extension e WHERE extname = 'pg_cron' AND NOT "+catalog.ExcludedExtensionSQL+")")
 	if err != nil || !installed {
 		return cronJobs{}, err
 	}

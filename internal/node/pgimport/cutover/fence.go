@@ -15,8 +15,10 @@ import (
 )
 
 func readFence(ctx context.Context, source *pgx.Conn) (state.Fence, error) {
-	return pgsql.Record[state.Fence](ctx, source, `SELECT datconnlimit AS connection_limit, (SELECT split_part(s, '=', 2) FROM pg_db_role_setting, unnest(setconfig) s
-		WHERE setdatabase = d.oid AND setrole = 0 AND s LIKE 'default\_transaction\_read\_only=%') AS read_only FROM pg_database d WHERE datname = current_database()`)
+	return pgsql.Record[state.Fence](ctx, source,
+		`SELECT datconnlimit AS connection_limit, (SELECT split_part(s, '=', 2) FROM pg_db_role_setting, unnest(setconfig) s
+		WHERE setdatabase = d.oid AND setrole = 0 AND s LIKE 'default\_transaction\_read\_only=%') AS read_only `+
+			`FROM pg_database d WHERE datname = current_database()`)
 }
 
 // closeStatements lock out everyone but superusers. For those, the default stops accidental writes.
@@ -51,7 +53,8 @@ func drain(ctx context.Context, source *pgx.Conn) error {
 			}
 		}
 		var clients []bool
-		clients, err = pgsql.Column[bool](ctx, source, "SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL+" AND NOT "+harmlessSQL)
+		clients, err = pgsql.Column[bool](ctx, source,
+			"SELECT CASE WHEN rolsuper THEN false ELSE pg_terminate_backend(pid) END FROM "+otherClientsSQL+" AND NOT "+harmlessSQL)
 		if drained := len(clients) == 0 && len(logins) == 0; err == nil && drained {
 			return nil
 		}

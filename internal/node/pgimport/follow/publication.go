@@ -41,7 +41,8 @@ func SplitTables(ctx context.Context, p connect.Pair, name string) (streamed, ot
 	if err != nil {
 		return nil, nil, err
 	}
-	subscribed, err := pgsql.Column[string](ctx, p.Target, `SELECT `+catalog.RelationNameSQL+` FROM `+catalog.UserRelationsSQL+` JOIN pg_subscription_rel ON srrelid = c.oid
+	subscribed, err := pgsql.Column[string](ctx, p.Target, `SELECT `+catalog.RelationNameSQL+` FROM `+
+		catalog.UserRelationsSQL+` JOIN pg_subscription_rel ON srrelid = c.oid
 		JOIN pg_subscription s ON s.oid = srsubid WHERE subname = $1 AND srsubstate = 'r'`, name)
 	slices.Sort(subscribed)
 	for _, t := range tables {

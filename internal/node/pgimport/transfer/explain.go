@@ -49,7 +49,8 @@ func (t *Transfer) Explain(ctx context.Context, err error) report.Obstacle {
 	case pin != "":
 		o.Fix = pin + " if it uses a name without a schema, because restores and replication run with an empty search_path"
 	case strings.HasPrefix(statement, `CREATE EXTENSION IF NOT EXISTS "pg_cron"`):
-		o.Fix = "add pg_cron to shared_preload_libraries and set cron.database_name=" + t.Database + " with `holdfast config set`, then run `holdfast restart --rolling`"
+		o.Fix = "add pg_cron to shared_preload_libraries and set cron.database_name=" + t.Database +
+			" with `holdfast config set`, then run `holdfast restart --rolling`"
 	case strings.HasPrefix(statement, "CREATE EXTENSION "):
 		o.Fix = "set the extension up on every member, which may need shared_preload_libraries, or drop it on the source"
 	case pgsql.HasClass(err, "23") || violatesKey:

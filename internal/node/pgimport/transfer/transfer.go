@@ -154,7 +154,8 @@ func (t *Transfer) finish(ctx context.Context, d *copyschema.Dump) (notes []stri
 			"refreshes them; then refresh them yourself after the cutover", changed)
 	}
 	slices.Sort(t.untried)
-	r.AddNote("The check constraints of these tables reject the rehearsal's sample, probably because they read other rows, so only the first copy tests them", t.untried)
+	r.AddNote("The check constraints of these tables reject the rehearsal's sample, "+
+		"probably because they read other rows, so only the first copy tests them", t.untried)
 	r.AddNote("These objects of extensions cannot keep their owners, and belong to "+connect.Superuser+" here", adopted)
 	r.AddNote("These objects do not exist in this cluster's version, so their privileges are left out", lost)
 	r.AddNote("These materialized views read foreign tables, so they stay empty until the cutover refreshes them", remote)

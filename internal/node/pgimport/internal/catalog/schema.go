@@ -113,7 +113,8 @@ const DatabaseSQL = `SELECT pg_get_userbyid(datdba) AS owner, pg_encoding_to_cha
 FROM pg_database d, to_json(d) j WHERE datname = current_database()`
 
 // ProviderRoles matches the roles with which managed services run a server.
-const ProviderRoles = `^(rds(admin|repladmin|topmgr|proxyadmin)|azuresu|azure_superuser|cloudsql(admin|agent|replica|importexport|observability)|cloud_admin|supabase_.*)$`
+const ProviderRoles = `^(rds(admin|repladmin|topmgr|proxyadmin)|azuresu|azure_superuser|` +
+	`cloudsql(admin|agent|replica|importexport|observability)|cloud_admin|supabase_.*)$`
 
 var IsProviderRole = regexp.MustCompile(ProviderRoles).MatchString
 
@@ -127,7 +128,8 @@ func GrantsSQL(object, owner, acl string) string {
 		WITH RECURSIVE item AS (SELECT * FROM aclexplode(nullif(` + acl + `, '{}'))),
 		holder (id, privilege, depth) AS (SELECT ` + owner + `, privilege_type, 0 FROM item
 			UNION SELECT grantee, privilege, depth + 1 FROM holder JOIN item ON grantor = id AND privilege_type = privilege AND is_grantable AND depth < 20)
-		SELECT format(CASE WHEN depth > 0 THEN 'SET ROLE %5$I; GRANT %1$s ON %2$s TO %3$s%4$s; RESET ROLE' ELSE 'GRANT %s ON %s TO %s%s' END, privilege_type, ` + object + `,
+		SELECT format(CASE WHEN depth > 0 THEN 'SET ROLE %5$I; GRANT %1$s ON %2$s TO %3$s%4$s; RESET ROLE' ` +
+		`ELSE 'GRANT %s ON %s TO %s%s' END, privilege_type, ` + object + `,
 			CASE grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(grantee)) END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END,
 			pg_get_userbyid(grantor)) COLLATE "C"
 		FROM item, LATERAL (SELECT min(depth) AS depth FROM holder WHERE id = grantor AND privilege = privilege_type) d ORDER BY depth, 1))`

@@ -136,10 +136,11 @@ func RouteTables(ctx context.Context, c *pgx.Conn, tables []Table) (map[Route][]
 		}
 		r := t.route(comparable)
 		if r == CopiedAtCutover {
-			var err error
-			if t.Bytes, err = pgsql.Value[int64](ctx, c, "SELECT coalesce(pg_table_size($1::regclass), 0)", t.Name); err != nil && !pgsql.RefusedByServer(err) {
+			size, err := pgsql.Value[int64](ctx, c, "SELECT coalesce(pg_table_size($1::regclass), 0)", t.Name)
+			if err != nil && !pgsql.RefusedByServer(err) {
 				return nil, err
 			}
+			t.Bytes = size
 		}
 		routes[r] = append(routes[r], t)
 	}
@@ -160,7 +161,8 @@ func (t Table) PreludeSQL() string {
 	if !t.Expressions {
 		return ""
 	}
-	return `SELECT set_config('search_path', concat_ws(', ', 'pg_catalog', string_agg(DISTINCT extnamespace::regnamespace::text, ', '), 'pg_temp'), true) FROM pg_extension;
+	return `SELECT set_config('search_path', concat_ws(', ', 'pg_catalog', string_agg(DISTINCT extnamespace::regnamespace::text, ', '), 'pg_temp'), true) ` +
+		`FROM pg_extension;
 		SELECT FROM ONLY ` + t.Name + ` LIMIT 0; SET LOCAL search_path = pg_catalog, pg_temp; `
 }
 
@@ -183,7 +185,8 @@ func (t Table) PauseCronJobs(columns []string) []string {
 
 // MatviewsSQL lists materialized views after the views that they read.
 const MatviewsSQL = `WITH RECURSIVE depth (oid, level, remote) AS (SELECT oid, 0, relkind = 'f' FROM pg_class WHERE relkind IN ('m', 'f')
-	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
+	UNION SELECT ev_class, level + 1, remote FROM depth JOIN pg_depend ON refclassid = 'pg_class'::regclass ` +
+	`AND refobjid = depth.oid AND classid = 'pg_rewrite'::regclass
 	JOIN pg_rewrite r ON r.oid = objid AND ev_class <> depth.oid WHERE level < 100)
 SELECT ` + RelationNameSQL + ` AS name, relispopulated AS populated, pg_get_userbyid(relowner) AS owner, bool_or(remote) AS remote,
 	bool_or(has_schema_privilege(relowner, n.oid, 'USAGE')) AS visible

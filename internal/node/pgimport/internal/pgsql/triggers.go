@@ -11,7 +11,8 @@ import (
 
 // alwaysEnabledSQL lists what fires although session_replication_role is replica: event triggers, and
 // the triggers and rules of table $1. Each row has the statements that disable and enable one.
-const alwaysEnabledSQL = `SELECT format(template, 'DISABLE') AS off, format(template, CASE mode WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END) AS on FROM (
+const alwaysEnabledSQL = `SELECT format(template, 'DISABLE') AS off, ` +
+	`format(template, CASE mode WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END) AS on FROM (
 	SELECT 'ALTER EVENT TRIGGER ' || replace(quote_ident(evtname), '%', '%%') || ' %s', evtenabled, 1 FROM pg_event_trigger
 	UNION ALL SELECT 'ALTER TABLE ONLY ' || replace($1, '%', '%%') || ' %s TRIGGER ' || replace(quote_ident(tgname), '%', '%%'), tgenabled, 2
 		FROM pg_trigger WHERE tgrelid = to_regclass(nullif($1, ''))

@@ -28,7 +28,8 @@ func FuzzProgramError(f *testing.F) {
 
 func TestOnlyRejectedStatementsEndTheImport(t *testing.T) {
 	rejected := ProgramError("restore", restoreOutput, io.EOF)
-	if want := `restore: invalid option "pasword"; Perhaps you meant "password"; the statement was CREATE USER MAPPING FOR app SERVER s`; rejected.Error() != want {
+	const want = `restore: invalid option "pasword"; Perhaps you meant "password"; the statement was CREATE USER MAPPING FOR app SERVER s`
+	if rejected.Error() != want {
 		t.Errorf("got %v", rejected)
 	}
 	code := func(severity, code string) error {
@@ -39,7 +40,8 @@ func TestOnlyRejectedStatementsEndTheImport(t *testing.T) {
 			t.Errorf("%v is retried", err)
 		}
 	}
-	for _, err := range []error{nil, errors.New("EOF"), code("ERROR", "55P03"), code("ERROR", "40P01"), code("ERROR", "57014"), code("FATAL", "28P01"), code("FATAL", "XX000"),
+	for _, err := range []error{nil, errors.New("EOF"), code("ERROR", "55P03"), code("ERROR", "40P01"),
+		code("ERROR", "57014"), code("FATAL", "28P01"), code("FATAL", "XX000"),
 		ProgramError("restore", "pg_restore: error: FATAL:  terminating connection due to administrator command", io.EOF)} {
 		if IsPermanent(err) {
 			t.Errorf("%v ends the import", err)

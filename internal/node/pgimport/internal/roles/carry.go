@@ -94,8 +94,10 @@ func (c Carried) Notes(existing []string) []string {
 		return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(existing, name) })
 	}
 	var r report.Report
-	r.AddNote("These superusers and provider's roles arrive without a login or special attributes; to keep a superuser of yours, grant it to the import's role", fresh(c.Locked))
-	r.AddNote("These superusers arrive without a login, and stay superusers because their views, foreign keys or functions run with their rights", fresh(c.definers))
+	r.AddNote("These superusers and provider's roles arrive without a login or special attributes; "+
+		"to keep a superuser of yours, grant it to the import's role", fresh(c.Locked))
+	r.AddNote("These superusers arrive without a login, and stay superusers because their views, foreign keys or functions run with their rights",
+		fresh(c.definers))
 	r.AddNote("Role "+c.self+" does not get the import's rights here; if the application needs them, import as a separate role "+ImportRole, c.withheld)
 	return r.Notes
 }

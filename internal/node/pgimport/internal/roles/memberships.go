@@ -240,7 +240,8 @@ func JudgeMemberships(r *report.Report, s Sets) {
 		switch {
 		case here.Super: // it has every role's rights anyway
 		case exceeds && reachesImport:
-			r.AddObstacle("role "+e.Member+" of this cluster has rights of role "+e.Role+" that the source does not give it, and would have them in the imported database",
+			r.AddObstacle("role "+e.Member+" of this cluster has rights of role "+e.Role+
+				" that the source does not give it, and would have them in the imported database",
 				locally+"give it the same membership on the source, or rename one side's role")
 		case lacks:
 			r.AddObstacle("role "+e.Member+" exists in this cluster without the membership in "+e.Role+" that it has on the source",

@@ -59,7 +59,8 @@ func JudgePasswords(r *report.Report, s Sets, st state.State, readable bool) {
 	for _, name := range s.UnverifiedPasswords(st.Spec, readable) {
 		if have := s.onTarget[name]; !have.UsablePassword() || have.salt() == st.KeptSalts[name] {
 			r.AddObstacle("role "+name+" existed in this cluster, and may not have the password that it has on the source",
-				`on the primary, run \password `+pgsql.Pretty(pgsql.Ident(name))+" in psql, and enter the password that the application will use; it applies to all databases here. "+
+				`on the primary, run \password `+pgsql.Pretty(pgsql.Ident(name))+
+					" in psql, and enter the password that the application will use; it applies to all databases here. "+
 					"If the Helm chart has a Secret for this role, put the same password there, or a failover resets it")
 		}
 	}

@@ -34,7 +34,8 @@ type Role struct {
 
 // rolesSQL leaves out the predefined roles and holdfast's own.
 func rolesSQL(catalog, password string) string {
-	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, rolsuper AS wassuper, r.oid = 10 AS bootstrap, ` + password + ` AS password, pg_has_role(r.oid, 'MEMBER') AS held,
+	return `SELECT rolname AS name, rolcanlogin AS login, rolsuper AS super, rolsuper AS wassuper, r.oid = 10 AS bootstrap, ` +
+		password + ` AS password, pg_has_role(r.oid, 'MEMBER') AS held,
 	rolname = '` + ImportRole + `' AND EXISTS (SELECT FROM pg_shdepend, pg_database d WHERE refobjid = r.oid AND datname = current_database()
 		AND (dbid = d.oid AND classid <> 'pg_publication'::regclass OR classid = d.tableoid AND objid = d.oid)) AS named,
 	concat_ws(' ', CASE WHEN rolsuper THEN '' ELSE 'NO' END || 'SUPERUSER', CASE WHEN rolinherit THEN '' ELSE 'NO' END || 'INHERIT',

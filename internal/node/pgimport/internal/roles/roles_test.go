@@ -12,7 +12,8 @@ import (
 func TestPlanRoles(t *testing.T) {
 	const scram = "SCRAM-SHA-256$x"
 	source := []Role{
-		{Name: "new'", Attributes: "LOGIN", Password: scram, Comment: "NULL", Settings: []string{"work_mem=1MB", "gone=1"}, MemberOf: []membership{{Role: "theirs", Admin: true}}},
+		{Name: "new'", Attributes: "LOGIN", Password: scram, Comment: "NULL", Settings: []string{"work_mem=1MB", "gone=1"},
+			MemberOf: []membership{{Role: "theirs", Admin: true}}},
 		{Name: "ours", Attributes: "LOGIN", Password: "md5x", Comment: "NULL"},
 		{Name: "theirs", Attributes: "SUPERUSER", Password: scram, MemberOf: []membership{{Role: "pg_monitor", Options: "INHERIT false, SET true"}}},
 	}
@@ -23,7 +24,8 @@ func TestPlanRoles(t *testing.T) {
 	}
 	got, created := planRoles(newSets(source, target, []string{"ours", "dropped"}, 15), settings.Names{"work_mem"})
 	want := []string{`CREATE ROLE "new'"`, `ALTER ROLE "new'" LOGIN`, `ALTER ROLE "new'" PASSWORD 'SCRAM-SHA-256$x'`, `ALTER ROLE "dropped" NOLOGIN`,
-		`REVOKE "revoked" FROM "ours" CASCADE`, `GRANT "theirs" TO "new'" WITH ADMIN OPTION`, `ALTER ROLE "new'" RESET ALL`, `ALTER ROLE "new'" SET "work_mem" = '1MB'`}
+		`REVOKE "revoked" FROM "ours" CASCADE`, `GRANT "theirs" TO "new'" WITH ADMIN OPTION`,
+		`ALTER ROLE "new'" RESET ALL`, `ALTER ROLE "new'" SET "work_mem" = '1MB'`}
 	if !slices.Equal(got, want) || !slices.Equal(created, []string{"new'"}) {
 		t.Errorf("created %q with\n%s", created, strings.Join(got, "\n"))
 	}

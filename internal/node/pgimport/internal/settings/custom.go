@@ -20,7 +20,8 @@ const (
 
 	// mentionedNamesSQL returns the strings in the schema that could name a setting.
 	mentionedNamesSQL = `SELECT DISTINCT lower(m[1]) FROM (
-	SELECT CASE WHEN prosrc = '' AND prokind <> 'a' THEN pg_get_functiondef(oid) ELSE concat(prosrc, pg_get_expr(proargdefaults, 0)) END FROM pg_proc WHERE oid >= 16384
+	SELECT CASE WHEN prosrc = '' AND prokind <> 'a' THEN pg_get_functiondef(oid) ` +
+		`ELSE concat(prosrc, pg_get_expr(proargdefaults, 0)) END FROM pg_proc WHERE oid >= 16384
 	UNION ALL SELECT concat(pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)) FROM pg_policy
 	UNION ALL SELECT pg_get_ruledef(oid) FROM pg_rewrite WHERE oid >= 16384
 	UNION ALL SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef
@@ -30,7 +31,8 @@ const (
 ) d (definition), regexp_matches(definition COLLATE "default", '(?:''|[Ss][Hh][Oo][Ww]\s+)(\w+(?:\.\w+)+)', 'g') m`
 
 	// customValuesSQL skips defaults, and values that this session has from its role or database.
-	customValuesSQL = `SELECT coalesce(json_object_agg(n, current_setting(n, true)) FILTER (WHERE current_setting(n, true) IS NOT NULL), '{}') FROM unnest($1::text[]) n
+	customValuesSQL = `SELECT coalesce(json_object_agg(n, current_setting(n, true)) FILTER (WHERE current_setting(n, true) IS NOT NULL), '{}') ` +
+		`FROM unnest($1::text[]) n
 	WHERE n NOT LIKE 'holdfast.%' AND n NOT IN (SELECT lower(name) FROM pg_settings WHERE source = 'default' OR context NOT IN ('user', 'superuser'))
 	AND n NOT IN (SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting WHERE ` + ownScopesSQL + `)`
 )
@@ -60,7 +62,8 @@ func ChangedCustom(ctx context.Context, source, admin *pgx.Conn) (settings []str
 }
 
 func customNames(ctx context.Context, source, admin *pgx.Conn) ([]string, error) {
-	libraries, err := pgsql.Column[string](ctx, source, `SELECT DISTINCT probin FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e'
+	libraries, err := pgsql.Column[string](ctx, source,
+		`SELECT DISTINCT probin FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e'
 		JOIN pg_extension e ON e.oid = refobjid WHERE probin IS NOT NULL AND NOT `+catalog.ExcludedExtensionSQL)
 	if err != nil {
 		return nil, err
@@ -70,7 +73,8 @@ func customNames(ctx context.Context, source, admin *pgx.Conn) ([]string, error)
 			return nil, err
 		}
 	}
-	names, err := pgsql.Column[string](ctx, admin, `SELECT lower(name) FROM pg_settings WHERE name LIKE '%.%' AND context = 'user' OR name = 'plpgsql.variable_conflict'`)
+	names, err := pgsql.Column[string](ctx, admin,
+		`SELECT lower(name) FROM pg_settings WHERE name LIKE '%.%' AND context = 'user' OR name = 'plpgsql.variable_conflict'`)
 	if err != nil {
 		return nil, err
 	}

@@ -80,7 +80,8 @@ const ownScopesSQL = `setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = s
 
 // ServerDefaults returns the resultSettings of the server, except those that this session's role or database hides.
 func ServerDefaults(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
-	return pgsql.Value[map[string]string](ctx, c, `SELECT coalesce(json_object_agg(name, reset_val), '{}') FROM pg_settings WHERE name = ANY ($1::text[]) AND name NOT IN (
+	return pgsql.Value[map[string]string](ctx, c,
+		`SELECT coalesce(json_object_agg(name, reset_val), '{}') FROM pg_settings WHERE name = ANY ($1::text[]) AND name NOT IN (
 		SELECT split_part(unnest(setconfig), '=', 1) FROM pg_db_role_setting WHERE (setrole, setdatabase) <> (0::oid, 0::oid)
 		AND `+ownScopesSQL+`)`, resultSettings)
 }
@@ -118,7 +119,8 @@ func ActAsSQL(ctx context.Context, source *pgx.Conn, role string) (string, error
 	defaults, err1 := ServerDefaults(ctx, source)
 	settings, err2 := OfRole(ctx, source, role)
 	// The target's session can be older than the custom settings of its database.
-	sql := DatabaseDefaultsSQL + `; SELECT set_config(name, substr(item, length(name) + 2), true) FROM pg_db_role_setting, unnest(setconfig) item, split_part(item, '=', 1) name
+	sql := DatabaseDefaultsSQL + `; SELECT set_config(name, substr(item, length(name) + 2), true) ` +
+		`FROM pg_db_role_setting, unnest(setconfig) item, split_part(item, '=', 1) name
 		WHERE setrole = 0 AND setdatabase = (SELECT oid FROM pg_database WHERE datname = current_database()) AND name LIKE '%.%';
 		SET LOCAL search_path TO DEFAULT; SELECT NULL`
 	for _, setting := range append(ChangedDefaults(defaults, neutralDefaults), settings...) {

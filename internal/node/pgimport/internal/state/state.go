@@ -131,7 +131,8 @@ func (s State) AfterAbort(force bool) (State, error) {
 	case s.Phase == PhaseCleanup && force:
 		s.Forced = true
 	case s.Phase.Opened():
-		return s, report.Refuse("the cutover is done and database %s may have new writes, so nothing was changed; `holdfast import status` shows how to go back", s.Database)
+		return s, report.Refuse("the cutover is done and database %s may have new writes, so nothing was changed; "+
+			"`holdfast import status` shows how to go back", s.Database)
 	case s.Phase.Active():
 		s.Phase, s.Forced, s.Failure = PhaseAborting, s.Forced || force, ""
 	case s.Phase == PhaseFailed:
