@@ -91,7 +91,7 @@ func (r *Runner) readState(ctx context.Context) (state.State, error) {
 	if err != nil {
 		return state.State{}, err
 	}
-	pgsql.Close(st.Conn)
+	st.Close()
 	return st.State(), nil
 }
 
@@ -112,7 +112,7 @@ func (r *Runner) rewrite(ctx context.Context, change func(state.State) (state.St
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(st.Conn)
+	defer st.Close()
 	if err := st.Claim(ctx); err != nil {
 		return err
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
-	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
@@ -160,7 +159,7 @@ func (r *Runner) runSession(ctx context.Context) (state.Phase, error) {
 	if err != nil {
 		return state.PhaseNone, err
 	}
-	defer pgsql.Close(st.Conn)
+	defer st.Close()
 	if st.State().Phase.Active() {
 		if err := st.Claim(ctx); err != nil {
 			return st.State().Phase, err

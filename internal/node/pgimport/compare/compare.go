@@ -146,19 +146,26 @@ func checksumOf(ctx context.Context, t catalog.Table, c *pgx.Conn, columns []str
 	return string(result[len(result)-1].Rows[0][0]), nil
 }
 
-// Checksums reads both sides at the same time.
+// Checksums returns the table's checksum on each side.
 func Checksums(ctx context.Context, t catalog.Table, p connect.Pair) (sourceSum, targetSum string, err error) {
+	return concurrently(
+		func() (string, error) { return Checksum(ctx, t, p.Source, t.PauseCronJobs(t.Columns)) },
+		func() (string, error) { return Checksum(ctx, t, p.Target, t.Columns) })
+}
+
+// concurrently reads both sides at the same time, waits for both, and returns the first error.
+func concurrently[T any](readSource, readTarget func() (T, error)) (source, target T, err error) {
 	var both errgroup.Group
 	both.Go(func() (err error) {
-		sourceSum, err = Checksum(ctx, t, p.Source, t.PauseCronJobs(t.Columns))
+		source, err = readSource()
 		return err
 	})
 	both.Go(func() (err error) {
-		targetSum, err = Checksum(ctx, t, p.Target, t.Columns)
+		target, err = readTarget()
 		return err
 	})
 	err = both.Wait()
-	return sourceSum, targetSum, err
+	return source, target, err
 }
 
 // Rehearse runs the cutover's query of each table on both sides, for one row.
@@ -251,17 +258,10 @@ func Matviews(ctx context.Context, p connect.Pair) (changed []string, err error)
 
 // Schemas describes each object that differs, apart from those in the baseline.
 func Schemas(ctx context.Context, p connect.Pair, st state.State) ([]string, error) {
-	var source, target catalog.Schema
-	var both errgroup.Group
-	both.Go(func() (err error) {
-		source, err = catalog.ReadSchema(ctx, p.Source, st.Name())
-		return err
-	})
-	both.Go(func() (err error) {
-		target, err = catalog.ReadSchema(ctx, p.Target, st.Name())
-		return err
-	})
-	if err := both.Wait(); err != nil {
+	source, target, err := concurrently(
+		func() (catalog.Schema, error) { return catalog.ReadSchema(ctx, p.Source, st.Name()) },
+		func() (catalog.Schema, error) { return catalog.ReadSchema(ctx, p.Target, st.Name()) })
+	if err != nil {
 		return nil, err
 	}
 	return st.Baseline.Differences(source, target), nil

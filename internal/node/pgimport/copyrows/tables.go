@@ -240,12 +240,9 @@ func Analyze(ctx context.Context, c *pgx.Conn, target connect.Server, spec state
 	return failed, err
 }
 
-// This file handles check constraints that call the user's functions. Such a function may look up
-// rows in other tables. The constraint then fails if those tables are still empty, or hold only the
-// sample of a rehearsal.
-
 // copyWave returns the round of the first copy, from 0 to 2, in which t is filled. The tables of
-// extensions come first, and the tables whose constraints may look up rows come last.
+// extensions come first. Those whose check constraints call the user's functions come last: such a
+// function may look up rows in other tables, and fails while those are empty.
 func copyWave(t catalog.Table) int {
 	switch {
 	case t.Extension:

@@ -22,6 +22,23 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
 
+// CreateDatabase creates an empty database with the source's encoding and locale, which only superusers can enter.
+func CreateDatabase(ctx context.Context, source *pgx.Conn, target connect.Server, name string) error {
+	d, err := pgsql.Record[catalog.Database](ctx, source, catalog.DatabaseSQL)
+	if err != nil {
+		return err
+	}
+	admin, err := target.Connect(ctx, "postgres", nil)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(admin)
+	if err := pgsql.Exec(ctx, admin, createSQL(d, name, target.Major)); err != nil {
+		return fmt.Errorf("create the database: %w", err)
+	}
+	return nil
+}
+
 func createSQL(d catalog.Database, name string, targetMajor int) string {
 	sql := fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 CONNECTION LIMIT 0 ENCODING %s LC_COLLATE %s LC_CTYPE %s",
 		pgsql.Ident(name), pgsql.Literal(d.Encoding), pgsql.Literal(d.Collate), pgsql.Literal(d.CType))
@@ -195,21 +212,4 @@ func DropCopy(ctx context.Context, s *session.Session) error {
 		}
 	}
 	return pgsql.Exec(ctx, admin, "DROP DATABASE IF EXISTS "+pgsql.Ident(st.Name())+" WITH (FORCE)")
-}
-
-// CreateDatabase creates an empty database with the source's encoding and locale, which only superusers can enter.
-func CreateDatabase(ctx context.Context, source *pgx.Conn, target connect.Server, name string) error {
-	d, err := pgsql.Record[catalog.Database](ctx, source, catalog.DatabaseSQL)
-	if err != nil {
-		return err
-	}
-	admin, err := target.Connect(ctx, "postgres", nil)
-	if err != nil {
-		return err
-	}
-	defer pgsql.Close(admin)
-	if err := pgsql.Exec(ctx, admin, createSQL(d, name, target.Major)); err != nil {
-		return fmt.Errorf("create the database: %w", err)
-	}
-	return nil
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
-// Dump carries the schema with pg_dump and pg_restore. Call its methods in their order in this file.
+// Dump carries the schema with pg_dump and pg_restore. Call its methods in the order in which they are declared.
 type Dump struct {
 	state.Spec
 	Source      *connect.Source
@@ -153,15 +153,11 @@ func SyncPublicComment(ctx context.Context, p connect.Pair) error {
 	return pgsql.Exec(ctx, p.Target, uncomment...)
 }
 
-// This file decides which entries of a dump pg_restore runs, and in which order.
-
 // object identifies a row of one of the source's catalogs.
 type object struct{ Class, OID uint32 }
 
-// The OIDs of catalogs.
-const (
-	classEventTrigger = 3466
-)
+// classEventTrigger is the OID of pg_event_trigger.
+const classEventTrigger = 3466
 
 // entry is an item of a dump's table of contents.
 type entry struct {

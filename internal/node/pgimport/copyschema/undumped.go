@@ -18,9 +18,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
-// This file handles the user's changes to built-in objects and to those of extensions, which no dump has.
+// This file copies what pg_dump leaves out: changes to built-in objects, user mappings, and the owners and privileges of extensions.
 
-// FindUndumped skips the extensions that are left out.
+// FindUndumped returns the user's changes to built-in objects, and to those of the extensions that are imported.
 func FindUndumped(ctx context.Context, source *pgx.Conn) ([]undumped.Change, error) {
 	excluded, err := pgsql.Column[string](ctx, source, "SELECT extname::text FROM pg_extension e WHERE "+catalog.ExcludedExtensionSQL)
 	if err != nil {
@@ -115,8 +115,6 @@ func CompleteUserMappings(ctx context.Context, p connect.Pair) (unreadable []str
 	return unreadable, nil
 }
 
-// This file copies the owners of extensions and of their objects, which no dump has.
-
 // ownership is an extension, or one of its objects, with its owner.
 type ownership struct {
 	Kind, Name string // for ALTER
@@ -148,7 +146,7 @@ func (o ownership) sql() string {
 			SELECT d.oid, e.tableoid, e.oid, 0, 'pg_authid'::regclass, extowner, 'o' FROM` + ofExtension + name + ` AND extowner >= 16384`
 }
 
-// SyncOwners returns the objects that the target does not let their owner have, such as an event trigger.
+// SyncOwners copies the owners of extensions and their objects. It returns those that the target rejects, such as an event trigger.
 func SyncOwners(ctx context.Context, p connect.Pair) (refused []string, _ error) {
 	want, err := pgsql.Records[ownership](ctx, p.Source, ownershipsSQL)
 	if err != nil {
@@ -173,10 +171,6 @@ func SyncOwners(ctx context.Context, p connect.Pair) (refused []string, _ error)
 	}
 	return refused, nil
 }
-
-// This file copies the privileges on objects that the restore does not create as they were: those of
-// extensions, built-in ones, and foreign-data wrappers. A dump has them only as changes to what
-// the source's version began with.
 
 // privileges are those on one object, without the ones that a superuser has as its owner.
 type privileges struct {
@@ -273,7 +267,9 @@ func planPrivileges(source, target map[string]privileges) map[string][]string {
 	return plan
 }
 
-// SyncPrivileges returns the objects that the target lacks, and whose privileges the user had changed.
+// SyncPrivileges copies the privileges on built-in objects, those of extensions, and foreign-data wrappers.
+// A dump has them only as changes to what the source's version began with.
+// It returns the objects that the target lacks, and whose privileges the user had changed.
 func SyncPrivileges(ctx context.Context, p connect.Pair) (lost []string, err error) {
 	source, err1 := readPrivileges(ctx, p.Source)
 	target, err2 := readPrivileges(ctx, p.Target)

@@ -38,7 +38,7 @@ func NewSwitch(s *session.Session, pr *copyschema.Preparer) *Switch {
 	return &Switch{Session: s, preparer: pr}
 }
 
-// Result is the outcome of a switch. Only reopened is set after an error.
+// Result is the outcome of a switch. Only Reopened is set after an error.
 type Result struct {
 	Reopened bool    // the switch failed, and has reopened the source
 	Tables   int     // compared while writes were stopped
@@ -240,7 +240,7 @@ func confirmClosed(ctx context.Context, source *pgx.Conn, limit int) error {
 	return err
 }
 
-// OpenPairs lets the cutover overlook the sessions of the superusers that the request allows.
+// OpenPairs opens one pair for each job. The first overlooks the sessions of allowSuperusers when it looks for blockers.
 func (sw *Switch) OpenPairs(ctx context.Context, allowSuperusers []string) ([]connect.Pair, func(), error) {
 	st := sw.Store.State()
 	pairs, closeAll, err := connect.OpenPairs(ctx, sw.Source, sw.Member.Server(), st.Database, st.Jobs)

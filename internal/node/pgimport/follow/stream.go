@@ -66,7 +66,7 @@ func confirm(ctx context.Context, s *session.Session, rel *relay.Relay) error {
 		if rel != nil {
 			applied = rel.Status().Applied
 		}
-		if applied <= s.Store.DurableLSN() {
+		if applied <= s.Store.DurableLSN() { // nothing new, or no relay
 			if err := s.Store.Ping(ctx); err != nil {
 				return err
 			}

@@ -168,8 +168,6 @@ func Shorten(text string) string {
 	return strings.Join(strings.Fields(text), " ")
 }
 
-// This file keeps the user's code from running on the target before the cutover.
-
 // alwaysEnabledSQL lists what fires although session_replication_role is replica: event triggers, and
 // the triggers and rules of table $1. Each row has the statements that disable and enable one.
 const alwaysEnabledSQL = `SELECT format(template, 'DISABLE') AS off, ` +
@@ -182,7 +180,7 @@ const alwaysEnabledSQL = `SELECT format(template, 'DISABLE') AS off, ` +
 ) o (template, mode, rank) WHERE mode IN ('A', 'R') ORDER BY rank`
 
 // WithoutTriggers runs work in a transaction in which no event trigger fires, nor anything on the named
-// table. No other session sees them disabled.
+// table. No other session sees them disabled. This keeps the user's code from running before the cutover.
 func WithoutTriggers(ctx context.Context, target *pgx.Conn, table string, work func() error) error {
 	return pgx.BeginFunc(ctx, target, func(pgx.Tx) error {
 		switches, err := Records[struct{ Off, On string }](ctx, target, alwaysEnabledSQL, table)

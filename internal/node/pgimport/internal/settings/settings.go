@@ -135,9 +135,8 @@ func ActAsSQL(ctx context.Context, source *pgx.Conn, role string) (string, error
 // neutralDefaults spares a member the locales that behave like C.
 var neutralDefaults = map[string]string{"lc_monetary": "C", "lc_numeric": "C", "lc_time": "C"}
 
-// This file finds the source server's settings with a dot in their name. pg_settings shows neither
-// an application's own nor those of a library that is not loaded, but anyone can ask for one by name.
-
+// Custom settings have a dot in their name. pg_settings shows neither an application's own nor those
+// of a library that is not loaded, but anyone can ask for one by name.
 const (
 	ConfigReadableSQL = `has_table_privilege('pg_file_settings', 'SELECT') AND has_function_privilege('pg_show_all_file_settings()', 'EXECUTE')`
 

@@ -211,7 +211,7 @@ INSERT INTO holdfast_import.state VALUES ('{"version": 1, "phase": "none"}', '0/
 // proves that Postgres has not crashed since the store was opened.
 type Store struct {
 	turn      chan struct{} // a lock that a context can give up on
-	Conn      *pgx.Conn
+	conn      *pgx.Conn
 	exists    bool
 	cancelled bool // a synchronous wait ended with a warning
 	current   atomic.Pointer[State]
@@ -221,21 +221,24 @@ type Store struct {
 func OpenStore(ctx context.Context, h *connect.Member) (_ *Store, err error) {
 	st := &Store{turn: make(chan struct{}, 1)}
 	st.current.Store(&State{Version: FormatVersion, Phase: PhaseNone})
-	st.Conn, err = h.Connect(ctx, "postgres", func(_ *pgconn.PgConn, n *pgconn.Notice) {
+	st.conn, err = h.Connect(ctx, "postgres", func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		st.cancelled = st.cancelled || n.Routine == "SyncRepWaitForLSN"
 	})
 	if err != nil {
 		return nil, err
 	}
 	if err := st.load(ctx); err != nil {
-		pgsql.Close(st.Conn)
+		pgsql.Close(st.conn)
 		return nil, fmt.Errorf("read the import's state: %w", err)
 	}
 	return st, nil
 }
 
+// Close ends the connection. State and DurableLSN keep their last values.
+func (st *Store) Close() { pgsql.Close(st.conn) }
+
 func (st *Store) load(ctx context.Context) error {
-	trusted, err := pgsql.Column[bool](ctx, st.Conn, `SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'holdfast_import'`)
+	trusted, err := pgsql.Column[bool](ctx, st.conn, `SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'holdfast_import'`)
 	if err != nil || len(trusted) == 0 {
 		return err
 	}
@@ -243,7 +246,7 @@ func (st *Store) load(ctx context.Context) error {
 		return errors.New("schema holdfast_import in database postgres does not belong to a superuser: drop it")
 	}
 	var document, durable string
-	if err := st.Conn.QueryRow(ctx, "SELECT document, durable_lsn::text FROM holdfast_import.state").Scan(&document, &durable); err != nil {
+	if err := st.conn.QueryRow(ctx, "SELECT document, durable_lsn::text FROM holdfast_import.state").Scan(&document, &durable); err != nil {
 		return err
 	}
 	s, err := decodeState([]byte(document))
@@ -272,12 +275,12 @@ func (st *Store) commit(ctx context.Context, work func() error, committed func()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	err := pgx.BeginFunc(ctx, st.Conn, func(pgx.Tx) error { return work() })
+	err := pgx.BeginFunc(ctx, st.conn, func(pgx.Tx) error { return work() })
 	if err == nil && st.cancelled {
 		err = errors.New("no standby confirmed the commit")
 	}
 	if err != nil {
-		pgsql.Close(st.Conn)
+		pgsql.Close(st.conn)
 		return fmt.Errorf("%w: %w", ErrStore, err)
 	}
 	committed()
@@ -298,10 +301,10 @@ func (st *Store) Update(ctx context.Context, change func(*State), statements ...
 			statements = append(statements, createStateSQL)
 		}
 		// With quoting on, Postgres would store a search_path in another spelling than the source's.
-		if err := pgsql.Exec(ctx, st.Conn, strings.Join(append([]string{"SET LOCAL quote_all_identifiers = off"}, statements...), ";\n")); err != nil {
+		if err := pgsql.Exec(ctx, st.conn, strings.Join(append([]string{"SET LOCAL quote_all_identifiers = off"}, statements...), ";\n")); err != nil {
 			return err
 		}
-		_, err = st.Conn.Exec(ctx, "UPDATE holdfast_import.state SET document = $1", string(document))
+		_, err = st.conn.Exec(ctx, "UPDATE holdfast_import.state SET document = $1", string(document))
 		return err
 	}, func() {
 		st.exists = true
@@ -312,7 +315,7 @@ func (st *Store) Update(ctx context.Context, change func(*State), statements ...
 // SetDurable stores a source position. Its commit also makes all earlier commits durable.
 func (st *Store) SetDurable(ctx context.Context, lsn wal.LSN) error {
 	return st.commit(ctx, func() error {
-		return pgsql.Exec(ctx, st.Conn, "UPDATE holdfast_import.state SET durable_lsn = "+pgsql.Literal(lsn.String()))
+		return pgsql.Exec(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = "+pgsql.Literal(lsn.String()))
 	}, func() { st.durable.Store(uint64(lsn)) })
 }
 
@@ -323,7 +326,7 @@ func (st *Store) Claim(ctx context.Context) error {
 		return nil
 	}
 	return st.commit(ctx, func() error {
-		if err := pgsql.Exec(ctx, st.Conn, "UPDATE holdfast_import.state SET durable_lsn = durable_lsn"); err != nil {
+		if err := pgsql.Exec(ctx, st.conn, "UPDATE holdfast_import.state SET durable_lsn = durable_lsn"); err != nil {
 			return err
 		}
 		return st.load(ctx)
