@@ -152,7 +152,7 @@ func Statements(ctx context.Context, target *pgx.Conn, want []Role, owned []stri
 	return statements, created, err
 }
 
-// Drop undoes copyschema.syncRoles. It returns the roles that something else in the cluster has come to
+// Drop removes the imported roles. It returns the roles that something else in the cluster has come to
 // depend on, which stay without a login and memberships.
 func Drop(ctx context.Context, admin *pgx.Conn, owned []string) (kept []string, err error) {
 	statements, _, err := Statements(ctx, admin, nil, owned)

@@ -190,7 +190,7 @@ func (f Fence) ReopenStatements(database string) []string {
 	return []string{fmt.Sprintf("%s CONNECTION LIMIT %d", alter, f.ConnectionLimit), readOnly}
 }
 
-// IsImportName matches what state.name returns.
+// IsImportName matches what State.Name returns.
 var IsImportName = regexp.MustCompile(`^holdfast_import_[a-z2-7]{8}$`).MatchString
 
 func decodeState(document []byte) (s State, err error) {
