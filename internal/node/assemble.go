@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/depcheck"
 	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -99,7 +99,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
-		Restored: func() *staging.Restored { return a.rollback.Restored() },
+		Restored: func() *restored.Copy { return a.rollback.Restored() },
 	})
 	a.reload.notify = a.status.Notifications
 	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })

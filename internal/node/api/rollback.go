@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 )
 
 // PathRollback takes a RollbackRequest, on the admin socket and between agents.
@@ -74,7 +74,7 @@ type RollbackMember struct {
 	Error       string             `json:"error,omitempty"`
 	Kind        backup.FailureKind `json:"error_kind,omitempty"`
 	Progress    *archive.Progress  `json:"progress,omitempty"` // while it restores
-	Copy        *staging.Restored  `json:"copy,omitempty"`
+	Copy        *restored.Copy     `json:"copy,omitempty"`
 }
 
 // Preview is the primary's copy as a user can inspect it.

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 )
@@ -74,7 +74,7 @@ type Local struct {
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
 
-	Restored *staging.Restored `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
+	Restored *restored.Copy `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
 
 	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 

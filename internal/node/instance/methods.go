@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 )
 
 // This file is all that the rest of the agent may ask of Postgres, apart from effects. The parts
@@ -137,13 +137,13 @@ func (i *Instance) DiscardLinkSet(ctx context.Context) error        { return i.u
 
 // Rollbacks.
 
-func (i *Instance) Restore(ctx context.Context, plan staging.RestorePlan) error {
+func (i *Instance) Restore(ctx context.Context, plan restored.Plan) error {
 	return i.staging.Restore(ctx, plan)
 }
-func (i *Instance) Restored() *staging.Restored              { return i.staging.Restored() }
+func (i *Instance) Restored() *restored.Copy                 { return i.staging.Restored() }
 func (i *Instance) RestoredDir() string                      { return i.staging.RestoredDir() }
 func (i *Instance) RestoredCrowds() bool                     { return i.staging.RestoredCrowds() }
-func (i *Instance) CheckRestored(r *staging.Restored) error  { return i.staging.CheckRestored(r) }
+func (i *Instance) CheckRestored(r *restored.Copy) error     { return i.staging.CheckRestored(r) }
 func (i *Instance) ElectRestored() error                     { return i.staging.ElectRestored() }
 func (i *Instance) ForgetRestored() error                    { return i.staging.ForgetRestored() }
 func (i *Instance) RemoveRestored(ctx context.Context) error { return i.staging.RemoveRestored(ctx) }

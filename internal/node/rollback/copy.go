@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/store"
@@ -60,16 +60,16 @@ type restoreJob struct {
 	err      error
 }
 
-func (c *memberCopy) offered() *staging.Restored {
-	restored := c.inst.Restored()
+func (c *memberCopy) offered() *restored.Copy {
+	own := c.inst.Restored()
 	if c.withdrawn.Load() {
 		return nil
 	}
-	return restored
+	return own
 }
 
 func kindOf(err error) backup.FailureKind {
-	if errors.Is(err, staging.ErrNoSpace) {
+	if errors.Is(err, restored.ErrNoSpace) {
 		return backup.FailureNoSpace
 	}
 	return backup.KindOf(err)
@@ -139,14 +139,14 @@ func (c *memberCopy) replace(ctx context.Context, q api.RollbackRequest, progres
 	c.clean = false
 	at := q.Location
 	c.proc.Log.Info("restoring a copy for a rollback", "backup", at.Backup, "timeline", at.Timeline, "lsn", at.Stop)
-	plan := staging.RestorePlan{BackupBytes: at.BackupBytes, WALBytes: at.WALBytes}
+	plan := restored.Plan{BackupBytes: at.BackupBytes, WALBytes: at.WALBytes, Tablespaces: map[uint32]string{}}
 	for _, t := range at.Tablespaces {
-		plan.Tablespaces = append(plan.Tablespaces, staging.Placement{OID: t.OID, Source: t.Location})
+		plan.Tablespaces[t.OID] = t.Location
 	}
-	plan.Fill = func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (staging.Restored, error) {
+	plan.Fill = func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (restored.Copy, error) {
 		r, err := c.backups.RestoreStandby(ctx, backup.RestoreOrder{Target: restore.Target{LSN: at.Stop}, Backup: at.Backup, Timeline: at.Follow, AgeIdentity: q.AgeIdentity,
 			Dir: dir, TablespacePrefix: tablespacePrefix, Tablespaces: tablespaces}, progress)
-		return staging.Restored{Version: c.obs.Latest().ClusterState.Version, Backup: r.Backup, Stop: cluster.LSN(at.Stop),
+		return restored.Copy{Version: c.obs.Latest().ClusterState.Version, Backup: r.Backup, Stop: cluster.LSN(at.Stop),
 			End: cluster.Point{LastCommit: backup.Micros(r.LastCommit)}, Limits: r.Limits, Warnings: r.Warnings}, err
 	}
 	return c.inst.Restore(ctx, plan)
@@ -169,7 +169,7 @@ func (c *memberCopy) close() {
 }
 
 // confirm stops the preview, and returns the copy if it is unchanged.
-func (c *memberCopy) confirm(ctx context.Context) (*staging.Restored, error) {
+func (c *memberCopy) confirm(ctx context.Context) (*restored.Copy, error) {
 	if c.offered() == nil { // a restore may hold the lock for long
 		return nil, nil
 	}
@@ -177,15 +177,15 @@ func (c *memberCopy) confirm(ctx context.Context) (*staging.Restored, error) {
 		return nil, err
 	}
 	defer c.directory.Unlock()
-	restored := c.offered()
-	if restored == nil {
+	own := c.offered()
+	if own == nil {
 		return nil, nil
 	}
-	if err := c.inst.CheckRestored(restored); err != nil {
+	if err := c.inst.CheckRestored(own); err != nil {
 		discardErr := c.discard(ctx)
 		return nil, errors.Join(err, discardErr)
 	}
-	return restored, nil
+	return own, nil
 }
 
 // abort ends a restore, and discards the copy.
@@ -209,15 +209,15 @@ func (c *memberCopy) tidy(ctx context.Context, r cluster.ClusterState) {
 	}
 	defer c.directory.Unlock()
 	why := ""
-	switch restored := c.inst.Restored(); {
-	case restored == nil && c.clean:
+	switch own := c.inst.Restored(); {
+	case own == nil && c.clean:
 		return
-	case restored == nil:
-	case r.Rollback.Committed() && r.Rollback.Since > restored.Version:
+	case own == nil:
+	case r.Rollback.Committed() && r.Rollback.Since > own.Version:
 		why = "the rollback did without it"
 	case r.Upgrade.Active():
 		why = "a major upgrade has begun"
-	case time.Since(restored.Made) > keepCopyFor:
+	case time.Since(own.Made) > keepCopyFor:
 		why = "no rollback has used it"
 	case c.inst.RestoredCrowds():
 		why = "the disk is nearly full"
@@ -235,8 +235,8 @@ func (c *memberCopy) tidy(ctx context.Context, r cluster.ClusterState) {
 
 // discard runs with c.directory held.
 func (c *memberCopy) discard(ctx context.Context) error {
-	restored := c.inst.Restored()
-	if restored == nil {
+	own := c.inst.Restored()
+	if own == nil {
 		return c.inst.RemoveRestored(ctx)
 	}
 	defer c.withdrawn.Store(false)
@@ -246,7 +246,7 @@ func (c *memberCopy) discard(ctx context.Context) error {
 			c.withdrawn.Store(true)
 			return nil
 		case change.CheckCopyUnused:
-			return c.checkUnused(ctx, restored.Incarnation)
+			return c.checkUnused(ctx, own.Incarnation)
 		case change.ForgetCopy:
 			c.clean = false
 			return c.inst.ForgetRestored()
@@ -257,7 +257,7 @@ func (c *memberCopy) discard(ctx context.Context) error {
 	})
 }
 
-func (c *memberCopy) checkUnused(ctx context.Context, restored cluster.Incarnation) error {
+func (c *memberCopy) checkUnused(ctx context.Context, own cluster.Incarnation) error {
 	ctx, cancel := context.WithTimeout(ctx, c.store.Timeout)
 	defer cancel()
 	v, err := c.store.ReadValue(ctx)
@@ -265,7 +265,7 @@ func (c *memberCopy) checkUnused(ctx context.Context, restored cluster.Incarnati
 	if err = cmp.Or(err, unreadable); err != nil {
 		return err
 	}
-	if !written || !change.MayDiscardCopy(record.State, cluster.Member{Node: c.proc.Self, Incarnation: restored}) {
+	if !written || !change.MayDiscardCopy(record.State, cluster.Member{Node: c.proc.Self, Incarnation: own}) {
 		return errors.New(cluster.RollbackInProgress)
 	}
 	return nil

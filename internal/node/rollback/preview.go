@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -37,11 +37,11 @@ func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (ap
 		return p, err
 	}
 	defer c.directory.Unlock()
-	restored := c.offered()
-	if restored == nil || restored.Incarnation != shown {
+	own := c.offered()
+	if own == nil || own.Incarnation != shown {
 		return p, fmt.Errorf("%s no longer has the restored copy: run the command again", p.Node)
 	}
-	then, err := c.openPreview(ctx, restored)
+	then, err := c.openPreview(ctx, own)
 	if err == nil {
 		defer session.Close(then)
 		p.SocketDir = c.server.SocketDir
@@ -54,14 +54,14 @@ func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (ap
 }
 
 // openPreview returns a session on the copy once that has replayed all of its WAL.
-func (c *memberCopy) openPreview(ctx context.Context, restored *staging.Restored) (then *pgx.Conn, err error) {
+func (c *memberCopy) openPreview(ctx context.Context, own *restored.Copy) (then *pgx.Conn, err error) {
 	if c.server == nil || c.server.Exited() {
-		if err := c.startPreview(ctx, restored); err != nil {
+		if err := c.startPreview(ctx, own); err != nil {
 			return nil, fmt.Errorf("start a server on the copy: %w", err)
 		}
 	}
 	for ; !c.server.Exited(); wait.Sleep(ctx, 50*time.Millisecond) {
-		then, err = c.connectAtEnd(ctx, restored.Stop)
+		then, err = c.connectAtEnd(ctx, own.Stop)
 		if err == nil || ctx.Err() != nil || session.LockedOut(err) {
 			return then, err
 		}
@@ -69,7 +69,7 @@ func (c *memberCopy) openPreview(ctx context.Context, restored *staging.Restored
 	return nil, fmt.Errorf("the server on the copy has exited: %w", errors.Join(err, c.server.Wait()))
 }
 
-func (c *memberCopy) startPreview(ctx context.Context, restored *staging.Restored) error {
+func (c *memberCopy) startPreview(ctx context.Context, own *restored.Copy) error {
 	in, err := localpg.Find(ctx, c.proc.Options.BinDir, 0, c.proc.Options.OSUser)
 	if err != nil {
 		return err
@@ -83,7 +83,7 @@ func (c *memberCopy) startPreview(ctx context.Context, restored *staging.Restore
 	}
 	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1"}
 	for i, name := range wal.LimitNames {
-		settings = append(settings, fmt.Sprint(name, "=", restored.Limits[i]))
+		settings = append(settings, fmt.Sprint(name, "=", own.Limits[i]))
 	}
 	c.server, err = in.StartIn(c.proc.Ctx, sockets, c.inst.RestoredDir(), settings...)
 	return err

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
@@ -70,7 +70,7 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 }
 
 // Restored returns the copy that this member offers, or nil. It does no I/O.
-func (rn *Runner) Restored() *staging.Restored {
+func (rn *Runner) Restored() *restored.Copy {
 	if rn.copy == nil {
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -49,9 +49,9 @@ type Sources struct {
 	Certificates      func() []api.Certificate
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
-	Restored          func() *staging.Restored // the copy that a rollback may elect
-	Flushing          func() bool              // a restartpoint for a major upgrade is running
-	RecoveryAbandoned func() string            // why the last recovery was rolled back
+	Restored          func() *restored.Copy // the copy that a rollback may elect
+	Flushing          func() bool           // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string         // why the last recovery was rolled back
 }
 
 // New returns a Reporter. Its Notifications are not running yet.

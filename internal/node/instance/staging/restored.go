@@ -13,11 +13,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -27,41 +27,14 @@ import (
 // This file makes and removes the copy that a rollback restores beside the running server.
 
 const (
-	restoredName   = "restored.json" // in the state directory; written last, and removed first
-	restoredFormat = 1
+	restoredName = "restored.json" // in the state directory; written last, and removed first
 
 	// The running server needs diskspace.MinFree.
 	restoreReserve = 2 * diskspace.MinFree
 	restoreGivesUp = 3 * diskspace.MinFree / 2
 )
 
-// ErrNoSpace means that a restored copy does not fit beside the running server.
-var ErrNoSpace = errors.New("not enough disk space")
-
 var errRebuilding = errors.New("this member is being rebuilt")
-
-// Restored describes a complete copy.
-type Restored struct {
-	Format      int                 `json:"format"`
-	Incarnation cluster.Incarnation `json:"incarnation"`
-	Made        time.Time           `json:"made"`
-	Version     uint64              `json:"version"` // of the cluster state then
-
-	Backup   string           `json:"backup"`
-	Stop     cluster.LSN      `json:"stop_lsn"` // that was asked for; after a WAL switch, End is later
-	End      cluster.Point    `json:"end"`
-	History  []cluster.Branch `json:"history"`
-	Limits   wal.Limits       `json:"limits"` // that a hot standby needs
-	Warnings []string         `json:"warnings,omitempty"`
-}
-
-// RestorePlan says how a copy is made.
-type RestorePlan struct {
-	BackupBytes, WALBytes int64
-	Tablespaces           []Placement // of the backup, with OID and Source
-	// Fill restores into dir. It sets the result's fields from Version to Stop, the last commit, and the last two.
-	Fill func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (Restored, error)
-}
 
 // RestoredDir holds the copy, and after a rollback the directory that it has replaced.
 func (sa *Area) RestoredDir() string { return sa.DataDir + restoredSuffix }
@@ -69,21 +42,21 @@ func (sa *Area) RestoredDir() string { return sa.DataDir + restoredSuffix }
 func (sa *Area) restoredPath() string { return filepath.Join(sa.StateDir, restoredName) }
 
 // Restored returns the complete copy, or nil. It does no I/O.
-func (sa *Area) Restored() *Restored { return sa.restored.Load() }
+func (sa *Area) Restored() *restored.Copy { return sa.complete.Load() }
 
 // loadRestored ignores a record that does not describe RestoredDir.
 func (sa *Area) loadRestored() {
-	var r Restored
+	var r restored.Copy
 	text, _ := os.ReadFile(sa.restoredPath())
-	if json.Unmarshal(text, &r) != nil || r.Format != restoredFormat || r.Incarnation != datadir.IncarnationIn(sa.RestoredDir()) {
-		sa.restored.Store(nil)
+	if json.Unmarshal(text, &r) != nil || r.Format != restored.Format || r.Incarnation != datadir.IncarnationIn(sa.RestoredDir()) {
+		sa.complete.Store(nil)
 		return
 	}
-	sa.restored.Store(&r)
+	sa.complete.Store(&r)
 }
 
 // Restore makes a copy. There must be no complete one. A rebuild cancels it.
-func (sa *Area) Restore(ctx context.Context, plan RestorePlan) error {
+func (sa *Area) Restore(ctx context.Context, plan restored.Plan) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if err := sa.lockUnlessRebuilding(ctx); err != nil {
@@ -119,7 +92,7 @@ func (sa *Area) lockUnlessRebuilding(ctx context.Context) error {
 }
 
 // planRestore places the copy's WAL and tablespaces, and checks that it fits.
-func (sa *Area) planRestore(plan RestorePlan) (*Layout, error) {
+func (sa *Area) planRestore(plan restored.Plan) (*Layout, error) {
 	live, err := disklayout.Read(sa.DataDir)
 	if err != nil || HasLeftovers(sa.DataDir) {
 		return nil, errRebuilding
@@ -127,17 +100,17 @@ func (sa *Area) planRestore(plan RestorePlan) (*Layout, error) {
 	if err := disklayout.CheckMounts(sa.DataDir); err != nil {
 		return nil, err
 	}
-	tablespaces := slices.Clone(plan.Tablespaces)
+	var tablespaces []Placement
+	for _, oid := range slices.Sorted(maps.Keys(plan.Tablespaces)) {
+		tablespaces = append(tablespaces, Placement{OID: oid, Source: plan.Tablespaces[oid], Size: -1})
+	}
 	liveBytes := diskspace.TreeSize(sa.DataDir) - diskspace.TreeSize(filepath.Join(sa.DataDir, "pg_wal"))
 	for _, oid := range slices.Sorted(maps.Keys(live.Tablespaces)) { // replay may create it
 		location := live.Tablespaces[oid]
 		liveBytes += diskspace.TreeSize(location)
 		if !slices.ContainsFunc(tablespaces, func(x Placement) bool { return x.OID == oid || x.Source == location }) {
-			tablespaces = append(tablespaces, Placement{OID: oid})
+			tablespaces = append(tablespaces, Placement{OID: oid, Size: -1})
 		}
-	}
-	for i := range tablespaces {
-		tablespaces[i].Size = -1
 	}
 	l, err := sa.PlanLayout(tablespaces, false)
 	if err != nil {
@@ -152,7 +125,7 @@ func (sa *Area) planRestore(plan RestorePlan) (*Layout, error) {
 	for _, d := range disks {
 		if d.Needed > 0 && d.Free < d.Needed+restoreReserve {
 			return nil, fmt.Errorf("%w in %s: the copy needs about %s, the running database %s, and %s is free",
-				ErrNoSpace, d.Path, units.Bytes(d.Needed), units.Bytes(restoreReserve), units.Bytes(d.Free))
+				restored.ErrNoSpace, d.Path, units.Bytes(d.Needed), units.Bytes(restoreReserve), units.Bytes(d.Free))
 		}
 	}
 	return l, err
@@ -164,7 +137,7 @@ func (sa *Area) watchSpace(ctx context.Context, l *Layout, cancel context.Cancel
 		for _, x := range append(l.all(), Placement{Dir: sa.RestoredDir()}) {
 			free, err := diskspace.Free(x.Dir)
 			if err == nil && free < restoreGivesUp {
-				cancel(fmt.Errorf("%w in %s: the restore stopped with %s free", ErrNoSpace, filepath.Dir(x.Dir), units.Bytes(free)))
+				cancel(fmt.Errorf("%w in %s: the restore stopped with %s free", restored.ErrNoSpace, filepath.Dir(x.Dir), units.Bytes(free)))
 			}
 		}
 	}
@@ -178,7 +151,7 @@ func (sa *Area) RestoredCrowds() bool {
 	})
 }
 
-func (sa *Area) fillRestored(ctx context.Context, l *Layout, plan RestorePlan) error {
+func (sa *Area) fillRestored(ctx context.Context, l *Layout, plan restored.Plan) error {
 	dir, tablespaces := sa.RestoredDir(), map[string]string{}
 	for _, x := range l.Tablespaces {
 		tablespaces[fmt.Sprint(x.OID)] = x.Dir
@@ -199,7 +172,7 @@ func (sa *Area) fillRestored(ctx context.Context, l *Layout, plan RestorePlan) e
 	if found.End < r.Stop {
 		return fmt.Errorf("the copy's WAL ends at %s, before %s", found.End.Text(), r.Stop.Text())
 	}
-	r.Format, r.Made, r.History = restoredFormat, time.Now(), found.History
+	r.Format, r.Made, r.History = restored.Format, time.Now(), found.History
 	r.End.Timeline, r.End.End = found.History[len(found.History)-1].Timeline, found.End
 	if r.Incarnation, err = datadir.NewIncarnation(); err != nil {
 		return err
@@ -214,7 +187,7 @@ func (sa *Area) fillRestored(ctx context.Context, l *Layout, plan RestorePlan) e
 	if err := sa.WriteDurable(sa.restoredPath(), text); err != nil {
 		return err
 	}
-	sa.restored.Store(&r)
+	sa.complete.Store(&r)
 	return nil
 }
 
@@ -260,7 +233,7 @@ func (sa *Area) inspectRestored() (found wal.Report, err error) {
 }
 
 // CheckRestored stops a server on the copy, and checks that nobody has promoted or changed it.
-func (sa *Area) CheckRestored(r *Restored) error {
+func (sa *Area) CheckRestored(r *restored.Copy) error {
 	if err := StopServersIn(sa.RestoredDir()); err != nil {
 		return err
 	}
@@ -276,7 +249,7 @@ func (sa *Area) CheckRestored(r *Restored) error {
 
 // ForgetRestored makes the copy a leftover.
 func (sa *Area) ForgetRestored() error {
-	sa.restored.Store(nil)
+	sa.complete.Store(nil)
 	return fileops.Remove(sa.restoredPath())
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -40,7 +41,7 @@ type Area struct {
 
 	mu sync.Mutex // held during a rebuild, a restore or a cleanup
 
-	restored      atomic.Pointer[Restored]
+	complete      atomic.Pointer[restored.Copy]
 	cancelRestore atomic.Pointer[context.CancelCauseFunc] // of a running Restore
 }
 
