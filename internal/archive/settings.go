@@ -47,9 +47,11 @@ func (a *Archive) HasSettings(ctx context.Context, s Settings) (bool, error) {
 	return len(objects) == 1 && objects[0].Size == s.Size, err
 }
 
-// ReadSettings returns the files of s.
+// ReadSettings returns the files of s, without the cluster's description.
 func (a *Archive) ReadSettings(ctx context.Context, s Settings) (ConfigFiles, error) {
-	return getJSON[ConfigFiles](ctx, a, s.Key)
+	files, err := getJSON[ConfigFiles](ctx, a, s.Key)
+	delete(files, DescriptionFile)
+	return files, err
 }
 
 // listSettings returns the stored settings, oldest first.

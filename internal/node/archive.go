@@ -38,6 +38,8 @@ type archiveLink struct {
 	store   *store.Store
 	inst    *instance.Instance // nil on a witness
 	backups *backup.Service    // likewise
+
+	describe func() []byte
 }
 
 func (a *archiveLink) assemble(inst *instance.Instance) error {
@@ -47,7 +49,7 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 		Cluster: a.Release.Release.ArchiveName(a.Config.Cluster), Predecessors: earlierArchives(a.Config.Cluster, a.Release.Release),
 		Self: a.Self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.Config.State, BinDir: a.Options.BinDir, OSUser: a.Options.OSUser,
 		Damaged: a.pages.damaged, Suspect: a.pages.suspect, Doubts: a.pages.doubts, Zeroed: a.pages.check.ObserveZeroed, AwaitZeroed: a.pages.check.AwaitHints,
-		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, IsPrimary: a.isPrimary, SelfFence: a.Timing.SelfFence, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
+		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, Describe: a.describe, IsPrimary: a.isPrimary, SelfFence: a.Timing.SelfFence, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
 	}, a.Config.Archive)
 	return err
 }

@@ -99,7 +99,7 @@ func (t *term) audit(ctx context.Context, a *archive.Archive, shipper *ship.Ship
 	return err
 }
 
-// configCopy keeps the primary's configuration files in the archive.
+// configCopy keeps the primary's configuration files and the cluster's description in the archive.
 type configCopy struct {
 	mu     sync.Mutex
 	files  archive.ConfigFiles // nil unless stored
@@ -117,6 +117,9 @@ func (c *configCopy) store(ctx context.Context, t *term, a *archive.Archive, che
 	files := t.service.Postgres.ConfigFiles(ctx)
 	if len(files) == 0 {
 		return nil
+	}
+	if describe := t.service.Describe; describe != nil {
+		files[archive.DescriptionFile] = describe()
 	}
 	if c.files != nil && maps.EqualFunc(files, c.files, slices.Equal) {
 		if !check {

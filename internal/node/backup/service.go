@@ -32,6 +32,7 @@ type Postgres interface {
 	// QueueForArchiver hands a file in pg_wal to the user's archive_command.
 	QueueForArchiver(name string) error
 	// ConfigFiles returns the last configuration files in the data directory with which Postgres could start.
+	// The caller may change the map.
 	ConfigFiles(context.Context) map[string][]byte
 }
 
@@ -54,6 +55,8 @@ type Options struct {
 
 	Postgres Postgres
 	State    func() State
+	// Describe returns the encoded description of the cluster. It may be nil.
+	Describe func() []byte
 	// SelfFence is how long a primary goes on without a Raft majority.
 	SelfFence time.Duration
 	// IsPrimary asks the Raft majority whether the primary is still that of the given epoch. It may be nil.

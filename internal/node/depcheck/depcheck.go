@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/description"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
@@ -48,7 +49,8 @@ type Watcher struct {
 	client *transport.Client
 	inst   *instance.Instance
 
-	own atomic.Pointer[[]collation.Use]
+	own        atomic.Pointer[[]collation.Use]
+	extensions atomic.Pointer[description.Extensions]
 
 	// Used only by Run.
 	primary  []collation.Use
@@ -58,6 +60,8 @@ type Watcher struct {
 	nextScan time.Time
 	asked    cluster.NodeID
 	nextAsk  time.Time
+
+	packagesChanged time.Time
 }
 
 // New returns a Watcher. inst is nil on a witness.
@@ -75,7 +79,11 @@ func (w *Watcher) Uses() []collation.Use {
 
 // Run scans and sets the alarms until ctx ends. On a witness it returns at once.
 func (w *Watcher) Run(ctx context.Context) {
-	for w.inst != nil && pulse.Sleep(ctx, time.Second) {
+	if w.inst == nil {
+		return
+	}
+	w.noteExtensions(nil) // the packages are known before Postgres runs
+	for pulse.Sleep(ctx, time.Second) {
 		if pid := w.inst.ServerPID(); pid != 0 && (pid != w.scanned || time.Now().After(w.nextScan)) {
 			w.scan(ctx, pid)
 		}
@@ -104,6 +112,7 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 	if err != nil {
 		w.proc.Log.Debug("cannot read the collation versions and extensions", "error", err)
 		uses, pause = append(uses, w.Uses()...), retryInterval
+		found.Extensions = append(found.Extensions, w.Extensions().InUse...)
 		found.Preload = cmp.Or(found.Preload, w.preload)
 		for _, l := range w.lacking {
 			if !slices.Contains(found.Lacking, l) {
@@ -111,6 +120,7 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 			}
 		}
 	}
+	w.noteExtensions(found.Extensions)
 	w.lacking, w.preload = found.Lacking, found.Preload
 	if len(w.lacking) > 0 || w.preload != "" { // somebody is waiting for the alarm to end
 		pause = retryInterval

@@ -53,20 +53,22 @@ type host struct {
 	defaults            map[string]string // versions, by extension
 }
 
-// Lacking checks the database of c, a superuser's connection to a server on this host. It works on
-// a standby, and loads a library only if it cannot find one that it depends on.
-func Lacking(ctx context.Context, c *pgx.Conn) ([]Lack, error) {
-	extensions, err := lackingExtensions(ctx, c)
-	dictionaries, failed := lackingDictionaries(ctx, c)
-	return append(extensions, dictionaries...), errors.Join(err, failed)
-}
-
-func lackingExtensions(ctx context.Context, c *pgx.Conn) (all []Lack, err error) {
+// Check returns the extensions in the database of c, and what this host lacks. c is a superuser's connection
+// to a server on this host. It works on a standby, and loads a library only if it cannot find one that it depends on.
+func Check(ctx context.Context, c *pgx.Conn) (inUse []string, lacking []Lack, err error) {
 	rows, _ := c.Query(ctx, usesSQL)
 	uses, err := pgx.CollectRows(rows, pgx.RowToStructByPos[use])
-	if err != nil || len(uses) == 0 {
-		return nil, err
+	for _, u := range uses {
+		inUse = append(inUse, u.Name)
 	}
+	if len(uses) > 0 {
+		lacking, err = lackingExtensions(ctx, c, uses)
+	}
+	dictionaries, failed := lackingDictionaries(ctx, c)
+	return inUse, append(lacking, dictionaries...), errors.Join(err, failed)
+}
+
+func lackingExtensions(ctx context.Context, c *pgx.Conn, uses []use) (all []Lack, err error) {
 	var h host
 	err = c.QueryRow(ctx, hostSQL).Scan(&h.libdir, &h.libraryPath, &h.defaults)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && slices.Contains(fileErrors, e.Code) {

@@ -21,6 +21,7 @@ var AlarmExtensionMissing = alarm.Define("extension-missing")
 // Dependencies is what the databases need from their host.
 type Dependencies struct {
 	Collations []collation.Use  // on which indexes depend, with this server's versions
+	Extensions []string         // in use, once for each database
 	Lacking    []extension.Lack // extensions whose files are not here
 	Preload    string           // why the logins of a database or role fail
 }
@@ -61,7 +62,8 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	if err == nil {
 		d.Collations = append(d.Collations, uses...)
 	}
-	lacking, failed := extension.Lacking(ctx, c)
+	inUse, lacking, failed := extension.Check(ctx, c)
+	d.Extensions = append(d.Extensions, inUse...)
 	d.Lacking = append(d.Lacking, lacking...)
 	return cmp.Or(err, failed)
 }
