@@ -21,8 +21,8 @@ func newAcknowledgeCmd(env Env) *cobra.Command {
 	kinds := strings.Join(api.Acknowledgeable, ", ")
 	cmd := &cobra.Command{
 		Use:   "acknowledge ALARM [NODE]",
-		Short: "End an alarm about lost data",
-		Long: "End an alarm about lost commits or rows, on NODE or on every member that shows it.\nALARM is one of " + kinds + `.
+		Short: "End an alarm about lost data or configuration",
+		Long: "End an alarm about lost commits, rows or configuration, on NODE or on every member that shows it.\nALARM is one of " + kinds + `.
 
 The command prints the alarm's text one last time. It deletes no data and repairs nothing, so first
 do what that text says. Exit code 2 means that a member may still have the alarm.`,

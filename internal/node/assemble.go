@@ -51,7 +51,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 	a.store = store.New(p, a.client, a.peers.Formats, 2*wide.Election)
 	ask := func(ctx context.Context) (cluster.Membership, []*api.Local, []error) { return a.status.AskAll(ctx) }
 	a.pages = &pageLink{Process: p, obs: a.obs, client: a.client, askAll: ask}
-	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, store: a.store, pages: a.pages}
+	a.archive = &archiveLink{Process: p, obs: a.obs, client: a.client, store: a.store, pages: a.pages, describe: a.describe}
 	if !a.Member.Witness {
 		c, rebuilds := a.InstanceConfig(), &rebuilds{p, a.obs, a.pages}
 		c.Credential, c.Copies, c.Remade, c.Seed = (&credentials{client: a.client}).get, rebuilds.copies, rebuilds.done, a.archive.seed
@@ -107,7 +107,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 	a.startup = bootstrap.New(p, a.obs, a.store, a.client, a.inst, backups, a.members, a.recovery)
 	var latches []*latch.Alarm
 	if !a.Member.Witness {
-		latches = append(a.images.Latches(), a.pages.check.RowsLost)
+		latches = append(a.images.Latches(), a.pages.check.RowsLost, a.startup.Differs)
 	}
 	a.admin = commands.New(p, a.obs, a.store, a.client, a.inst, commands.Parts{
 		Status: a.status, Recovery: a.recovery, Backups: backups, Proxies: hub, Latches: latches,

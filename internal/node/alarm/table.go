@@ -191,6 +191,7 @@ var table = map[string]Rule{
 	"archive-command-failing": warning(noRestore, "Read postgres.log. Act before WAL fills the disk.").global().causedBy("disk"),
 	"backup-failed": warning("Earlier backups still restore, but that takes longer each day.", "Fix the error in the text. The agent retries.").global().
 		after(3*notify.Gather).causedBy(NoMajority, NoWrites, "archive-failing", "disk", "pages-damaged"),
+	"restore-differs":      warning("Part of the old cluster's configuration is not in force.", "Follow the steps in the file that the text names. Then run `holdfast acknowledge restore-differs`.").global(),
 	"backup-incomplete":    warning("A restore would lack the linked files.", "Replace the link with a copy, and run `holdfast backup create`.").global(),
 	"backup-verify-failed": critical("The newest backup may not restore.", "Run `holdfast backup verify`.").global().causedBy("archive-failing", "archive-unrestorable", "disk"),
 

@@ -90,7 +90,7 @@ const (
 )
 
 // Acknowledgeable lists the alarms that OpAcknowledge ends.
-var Acknowledgeable = []string{"commits-in-doubt", "data-went-back", "rows-lost"}
+var Acknowledgeable = []string{"commits-in-doubt", "data-went-back", "restore-differs", "rows-lost"}
 
 // MemberRequest asks for an operation on Node.
 type MemberRequest struct {

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
+	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -32,6 +33,9 @@ import (
 
 // Bootstrapper carries out the start that package change decides on.
 type Bootstrapper struct {
+	// Differs is up while a restored cluster's differences from the old one are not acknowledged.
+	Differs *latch.Alarm
+
 	proc     *process.Process
 	obs      *observe.Observations
 	store    *store.Store
@@ -42,7 +46,8 @@ type Bootstrapper struct {
 	backups  *backup.Service
 
 	promises       *promises
-	founderFormats map[string]int // what the other members announced
+	founderFormats map[string]int    // what the other members announced
+	inherited      *cluster.Settings // see inheritSettings
 
 	mu        sync.Mutex
 	inspected *change.Founder // the disk as found at startup
@@ -50,7 +55,7 @@ type Bootstrapper struct {
 
 // New returns a Bootstrapper. inst and backups are nil on a witness.
 func New(p *process.Process, obs *observe.Observations, state *store.Store, client *transport.Client, inst *instance.Instance, backups *backup.Service, members *membersync.Syncer, rec *recovery.Recoverer) *Bootstrapper {
-	return &Bootstrapper{proc: p, obs: obs, store: state, client: client, inst: inst, backups: backups, members: members, recovery: rec}
+	return &Bootstrapper{Differs: newDiffersAlarm(p), proc: p, obs: obs, store: state, client: client, inst: inst, backups: backups, members: members, recovery: rec}
 }
 
 // SavePromise makes the minimum epoch durable. Run opens its file.
@@ -66,6 +71,7 @@ func (b *Bootstrapper) Close() {
 // Run returns what the disk holds once the node is a member.
 func (b *Bootstrapper) Run(ctx context.Context) (d cluster.Disk, err error) {
 	defer b.obs.SetStartup("")
+	go b.watchDiffersAlarm(ctx)
 	if b.promises, d.HasPromise, err = openPromise(b.proc.Config.State); err != nil {
 		return d, err
 	}

@@ -117,6 +117,9 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 	if err := b.bootstrapZones(&r); err != nil {
 		return err
 	}
+	if err := b.inheritSettings(ctx, &r); err != nil {
+		return err
+	}
 	data, err := store.Encode(b.proc.Config.Cluster, system, r)
 	if err != nil {
 		return err

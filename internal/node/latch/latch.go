@@ -1,4 +1,4 @@
-// Package latch holds the alarms about lost data, which stay up until a person ends them.
+// Package latch holds the alarms about lost data or configuration, which stay up until a person ends them.
 package latch
 
 import (
