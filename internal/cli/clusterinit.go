@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/deploy"
 )
 
 type clusterInit struct {
@@ -25,6 +27,7 @@ type clusterInit struct {
 	port, agentPort int
 	archives        initArchiveFlags
 	asJSON          bool
+	given           func(flag string) bool
 }
 
 // generated is what `cluster init` and `cluster join` print with --json.
@@ -33,6 +36,8 @@ type generated struct {
 	Dir     string          `json:"dir"`
 	CAKey   string          `json:"ca_key"`
 	Nodes   []generatedNode `json:"nodes"`
+
+	Description *inheritance `json:"description,omitempty"` // with --from-archive
 }
 
 type generatedNode struct {
@@ -49,6 +54,8 @@ func newClusterInitCmd(env Env) *cobra.Command {
 		Short: "Generate the configuration and certificates of a new cluster",
 		Long: "Write one directory per node with its node.yaml, certificate and key, then print the steps that\n" +
 			"start the cluster. No host is contacted.\n\n" +
+			"With --from-archive, the old cluster's description in that archive replaces the defaults, and the\n" +
+			"command prints what differs. Flags override it.\n\n" +
 			"Options after a node's address:\n" +
 			"  zone=ZONE    its failure domain\n" +
 			"  witness      votes in Raft and runs no Postgres\n" +
@@ -56,7 +63,10 @@ func newClusterInitCmd(env Env) *cobra.Command {
 			"  priority=N   failover priority; higher wins",
 		Example: "  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --memory 16GB --archive s3://backups/pg",
 		Args:    wantArgs(1, 1),
-		RunE:    func(_ *cobra.Command, args []string) error { return runClusterInit(env, o, args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.given = cmd.Flags().Changed
+			return runClusterInit(cmd.Context(), env, o, args[0])
+		},
 	}
 	f := cmd.Flags()
 	f.StringArrayVar(&o.nodes, "node", nil, "a member: NAME=ADDRESS[,zone=ZONE][,witness][,reader][,priority=N]")
@@ -95,27 +105,66 @@ func crossZoneFlag(cmd *cobra.Command, value **bool, note string) {
 	})
 }
 
-func runClusterInit(env Env, o clusterInit, name string) error {
+func runClusterInit(ctx context.Context, env Env, o clusterInit, name string) error {
 	if err := config.CheckClusterName(name); err != nil {
 		return err
 	}
-	o.spec.Name, o.out = name, cmp.Or(o.out, name)
-	l := &o.layout
+	o.spec.Name, o.out, o.layout = name, cmp.Or(o.out, name), withDefaultPaths(o.layout, name)
+	if err := o.archives.apply(&o.spec); err != nil {
+		return err
+	}
+	inherited := readInheritance(ctx, o.archives.from.options, o.archives.to.options)
+	if err := o.completeSpec(inherited); err != nil {
+		return err
+	}
+	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
+		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
+	} else if err != nil {
+		return err
+	}
+	text := initSteps(o)
+	if inherited != nil {
+		text += inherited.text()
+	}
+	if inherited != nil && len(inherited.packages()) > 0 {
+		if err := deploy.SaveExtensions(o.out, inherited.packages()); err != nil {
+			return fmt.Errorf("save the old cluster's extensions: %w: remove %s and try again", err, o.out)
+		}
+	}
+	if len(o.nodes) < 3 {
+		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
+	}
+	result := generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out), Description: inherited}
+	for _, n := range o.spec.Nodes {
+		result.Nodes = append(result.Nodes, generatedNode{n.Name, n.Address, filepath.Join(o.out, n.Name), o.layout.Etc})
+	}
+	return printJSONOrText(env.Stdout, o.asJSON, result, text)
+}
+
+func withDefaultPaths(l clustergen.Layout, name string) clustergen.Layout {
 	l.Etc = cmp.Or(l.Etc, "/etc/holdfast/"+name)
 	l.State = cmp.Or(l.State, "/var/lib/holdfast/"+name)
 	l.Run = cmp.Or(l.Run, "/run/holdfast/"+name)
 	l.Data = cmp.Or(l.Data, "/var/lib/postgresql/holdfast/"+name)
+	return l
+}
+
+// completeSpec adds the members and the settings to o.spec. inherited may be nil.
+func (o *clusterInit) completeSpec(inherited *inheritance) (err error) {
+	described := inherited != nil && inherited.Read
+	if described {
+		inherited.inheritPorts(o)
+	}
 	for _, s := range o.nodes {
 		m, err := clustergen.ParseMember(s, o.port, o.agentPort)
 		if err != nil {
 			return err
 		}
-		o.spec.Nodes = append(o.spec.Nodes, clustergen.Node{Member: m, Layout: *l})
+		o.spec.Nodes = append(o.spec.Nodes, clustergen.Node{Member: m, Layout: o.layout})
 	}
 	if o.spec.HBA == nil {
 		o.spec.HBA = clustergen.DefaultHBA(o.spec.Nodes)
 	}
-	var err error
 	if o.spec.Notify, err = loadNotify(o.notify); err != nil {
 		return err
 	}
@@ -124,22 +173,10 @@ func runClusterInit(env Env, o clusterInit, name string) error {
 			return fmt.Errorf("--memory: %w", err)
 		}
 	}
-	if err := o.archives.apply(&o.spec); err != nil {
-		return err
+	if described {
+		return inherited.inherit(o)
 	}
-	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
-		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
-	} else if err != nil {
-		return err
-	}
-	if len(o.nodes) < 3 {
-		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
-	}
-	result := generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out)}
-	for _, n := range o.spec.Nodes {
-		result.Nodes = append(result.Nodes, generatedNode{n.Name, n.Address, filepath.Join(o.out, n.Name), l.Etc})
-	}
-	return printJSONOrText(env.Stdout, o.asJSON, result, initSteps(o))
+	return nil
 }
 
 // initSteps explains how to start the generated cluster.
@@ -178,7 +215,7 @@ func initSteps(o clusterInit) string {
 	if !o.spec.Notify.Enabled() {
 		p("\nWithout --notify, nobody is told of alarms unless you scrape the metrics; see docs/notifications.md.")
 	}
-	if o.memory == "" {
+	if o.memory == "" && o.spec.FromArchive.URL == "" { // a restore brings its settings along
 		p("\nWithout --memory, Postgres keeps its small default memory settings (shared_buffers = 128MB).")
 	}
 	return b.String()

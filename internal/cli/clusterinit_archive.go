@@ -19,7 +19,7 @@ import (
 type initArchiveFlags struct {
 	to, from         archiveFlags
 	location, verify string
-	full             string
+	full, copyTo     string
 	recovery         recoveryFlags
 }
 
@@ -30,8 +30,9 @@ func (f *initArchiveFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&f.location, "archive-location", "", "`zone` or region of the archive; status warns if members are there too")
 	flags.StringVar(&f.full, "archive-full-every", "", "`period` between full backups, with incremental ones in between; off makes all full (default 7d)")
 	flags.StringVar(&f.verify, "archive-verify-every", "", "`period` between trial restores, or off (default 7d; off if the archive is encrypted)")
+	flags.Func("archive-copy-to", "keep a second copy of the archive under `URL`/NAME", setArchiveURL(&f.copyTo))
 	flags.StringArrayVar(&f.to.options.AgeRecipients, "archive-age-recipient", nil, "encrypt the archive for this age public `key`; repeatable")
-	flags.Func("from-archive", "start with the data of another cluster's archive at `URL/CLUSTER`", setArchiveURL(&f.from.options.URL))
+	flags.Func("from-archive", "start with the data and the configuration of another cluster's archive at `URL/CLUSTER`", setArchiveURL(&f.from.options.URL))
 	f.from.registerAccess(cmd, "from-")
 	flags.StringVar(&f.from.options.AgeIdentityFile, "from-age-identity-file", "", "`file` with the private key, if --from-archive is encrypted")
 	f.recovery.registerTarget(cmd)
@@ -52,6 +53,7 @@ func setArchiveURL(into *string) func(string) error {
 func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	to, from, target := f.to.options, f.from.options, f.recovery.options.Target
 	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, FullEvery: f.full, VerifyEvery: f.verify}
+	s.Archive.CopyTo.URL = f.copyTo
 	s.FromArchive = config.FromArchive{Options: from.Options, AgeIdentityFile: from.AgeIdentityFile, ToName: target.Name, BeforeXID: int64(target.BeforeXID)}
 	if !target.Time.IsZero() {
 		s.FromArchive.ToTime = target.Time.Format(time.RFC3339Nano)

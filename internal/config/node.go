@@ -99,6 +99,9 @@ const (
 	DefaultHTTP = "127.0.0.1:7480"
 	httpOff     = "off"
 
+	DefaultDegrade = "10s"
+	DefaultRemove  = "2s"
+
 	SlotCapAuto = "auto"
 	minSlotCap  = 64 << 20
 )
@@ -129,8 +132,8 @@ func ParseNode(file string, data []byte) (*Node, error) {
 	setDefault(&n.Postgres.User, "postgres")
 	setDefault(&n.Postgres.SlotCap, "10GB")
 	setDefault(&n.HTTP.Listen, DefaultHTTP)
-	setDefault(&n.Timing.Degrade, "10s")
-	setDefault(&n.Timing.Remove, "2s")
+	setDefault(&n.Timing.Degrade, DefaultDegrade)
+	setDefault(&n.Timing.Remove, DefaultRemove)
 	if err := n.validate(); err != nil {
 		return nil, src.locate(err)
 	}

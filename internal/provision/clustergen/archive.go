@@ -2,20 +2,25 @@ package clustergen
 
 import (
 	"cmp"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
 // archiveYAML returns the archive sections of a data member's node.yaml.
 func (s Spec) archiveYAML() string {
 	text := "\n# Without an archive there are no backups. See docs/cluster/backups.md.\n# archive:\n#   url: s3://bucket/prefix\n#   full_every: " + fullEvery + "\n#   verify_every: " + verifyEvery + "\n"
 	if s.Archive.URL != "" {
-		text = "\n# WAL and a daily base backup go to URL/" + s.Name + " and stay for 14 days. Keep it identical on every node.\n" + archiveSection(s.Archive)
+		plan := "WAL and a daily base backup go to URL/" + s.Name + " and stay for 14 days."
+		if s.Archive.BackupEvery != "" { // inherited, like the retention
+			plan = "WAL and base backups go to URL/" + s.Name + "."
+		}
+		text = "\n# " + plan + " Keep it identical on every node.\n" + archiveSection(s.Archive)
 	}
 	if s.FromArchive.URL != "" {
 		text += "\n# The first node restores this archive at bootstrap. It is not read afterwards.\n" + section("from_archive", s.FromArchive)
@@ -47,8 +52,16 @@ func archiveSection(a config.Archive) string {
 	return section("archive", a)
 }
 
-func section[T config.Archive | config.FromArchive | notify.Settings](key string, value T) string {
-	text, _ := yaml.MarshalWithOptions(map[string]T{key: value}, yaml.IndentSequence(true), exactStrings) // plain fields cannot fail
+// optionalSection returns "" for a value that is one of the defaults.
+func optionalSection[T any](key string, value T, defaults ...T) string {
+	if slices.ContainsFunc(defaults, func(d T) bool { return reflect.DeepEqual(value, d) }) {
+		return ""
+	}
+	return "\n" + section(key, value)
+}
+
+func section[T any](key string, value T) string {
+	text, _ := yaml.MarshalWithOptions(map[string]T{key: value}, yaml.IndentSequence(true), yaml.OmitZero(), exactStrings) // plain fields cannot fail
 	return string(text)
 }
 

@@ -33,6 +33,15 @@ type Spec struct {
 	Archive     config.Archive
 	FromArchive config.FromArchive
 	Notify      notify.Settings
+
+	// Only Inherit sets these. The zero values are the defaults.
+	Timing          config.Timing
+	Hooks           config.Hooks
+	Replay          config.Replay
+	PageCheck       config.PageCheck
+	SlotCap         string
+	ReplicationPort int
+	TLS             config.ServerTLS
 }
 
 // Node is a member and the layout of its host.
@@ -65,10 +74,8 @@ func (s Spec) Write(out string) (err error) {
 	if _, err := os.Stat(out); err == nil {
 		return fmt.Errorf("%s %w", out, ErrExists)
 	}
-	for _, n := range s.Nodes {
-		if _, err := config.ParseNode(n.Name+"/node.yaml", s.NodeYAML(n)); err != nil {
-			return fmt.Errorf("invalid configuration: %w", err)
-		}
+	if err := s.validate(); err != nil {
+		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(filepath.Clean(out)), 0o755); err != nil {
 		return err
@@ -103,6 +110,15 @@ func (s Spec) Write(out string) (err error) {
 		}
 		if err := os.WriteFile(filepath.Join(dir, "node.yaml"), s.NodeYAML(m), 0o600); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+func (s Spec) validate() error {
+	for _, n := range s.Nodes {
+		if _, err := config.ParseNode(n.Name+"/node.yaml", s.NodeYAML(n)); err != nil {
+			return fmt.Errorf("invalid configuration: %w", err)
 		}
 	}
 	return nil
@@ -146,25 +162,11 @@ func (s Spec) NodeYAML(self Node) []byte {
 		}
 	}
 	if !self.Witness {
-		p("\npostgres:\n  data: %s\n  user: %s", self.Data, self.User)
-		if self.Bin != "" {
-			p("  bin: %s", self.Bin)
-		}
-		p("  slot_cap: %s # WAL kept for an absent standby: a share of the disk", config.SlotCapAuto)
-		if len(s.Settings) == 0 {
-			p("  # settings:\n  #   shared_buffers: 2GB")
-		} else {
-			p("  settings: # for this host; `holdfast config set` overrides them")
-		}
-		for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
-			p("    %s: %q", name, s.Settings[name])
-		}
-		p("  hba: # pg_hba.conf rules for clients")
-		for _, l := range s.HBA {
-			p("    - %q", l)
-		}
-		b.WriteString(s.archiveYAML())
+		b.WriteString(s.postgresYAML(self) + s.archiveYAML())
+		b.WriteString(optionalSection("hooks", s.Hooks, config.Hooks{}))
+		b.WriteString(optionalSection("replay", s.Replay, config.Replay{}) + optionalSection("page_check", s.PageCheck, config.PageCheck{}))
 	}
+	b.WriteString(optionalSection("timing", s.Timing, config.Timing{}, config.Timing{Degrade: config.DefaultDegrade, Remove: config.DefaultRemove}))
 	if s.Notify.Enabled() {
 		b.WriteString("\n" + notifyComment + section("notify", s.Notify))
 	} else {
@@ -172,6 +174,43 @@ func (s Spec) NodeYAML(self Node) []byte {
 	}
 	p("\nhttp:\n  listen: 127.0.0.1:%d", self.HTTPPort)
 	return []byte(b.String())
+}
+
+// postgresYAML returns the postgres section of a data member's node.yaml.
+func (s Spec) postgresYAML(self Node) string {
+	var b strings.Builder
+	p := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
+	p("\npostgres:\n  data: %s\n  user: %s", self.Data, self.User)
+	if self.Bin != "" {
+		p("  bin: %s", self.Bin)
+	}
+	if s.SlotCap == "" || s.SlotCap == config.SlotCapAuto {
+		p("  slot_cap: %s # WAL kept for an absent standby: a share of the disk", config.SlotCapAuto)
+	} else {
+		p("  slot_cap: %q # WAL kept for an absent standby", s.SlotCap)
+	}
+	if s.ReplicationPort != 0 {
+		p("  replication_port: %d", s.ReplicationPort)
+	}
+	if s.TLS != (config.ServerTLS{}) {
+		p("  tls:\n    cert: %q\n    key: %q", s.TLS.Cert, s.TLS.Key)
+	}
+	if s.TLS.CA != "" {
+		p("    ca: %q", s.TLS.CA)
+	}
+	if len(s.Settings) == 0 {
+		p("  # settings:\n  #   shared_buffers: 2GB")
+	} else {
+		p("  settings: # for this host; `holdfast config set` overrides them")
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
+		p("    %s: %q", name, s.Settings[name])
+	}
+	p("  hba: # pg_hba.conf rules for clients")
+	for _, l := range s.HBA {
+		p("    - %q", l)
+	}
+	return b.String()
 }
 
 // ParseMember parses NAME=ADDRESS[,zone=ZONE][,witness][,reader][,priority=N].

@@ -23,19 +23,27 @@ type savedExtensions struct {
 	PGDG       bool     `json:"pgdg,omitempty"` // they may come from that repository
 }
 
-const extensionsFormat = 1
+const (
+	extensionsName   = "extensions.json"
+	extensionsFormat = 1
+)
 
 // extensionName leaves out what apt would read as a pattern, a version or a removal.
 var extensionName = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)*$`)
 
+// IsExtensionName reports whether name is valid for --extension.
+func IsExtensionName(name string) bool {
+	return extensionName.MatchString(name) && !strings.HasPrefix(name, "postgresql-")
+}
+
 const extensionAdvice = "give NAME of the package postgresql-MAJOR-NAME, such as pgvector, postgis-3 or cron"
 
-func (d *Deployment) extensionsFile() string { return filepath.Join(d.Dir, "extensions.json") }
+func (d *Deployment) extensionsFile() string { return filepath.Join(d.Dir, extensionsName) }
 
 // loadExtensions adds the saved extensions to those of the options.
 func (d *Deployment) loadExtensions() error {
 	for _, name := range d.Extensions {
-		if !extensionName.MatchString(name) || strings.HasPrefix(name, "postgresql-") {
+		if !IsExtensionName(name) {
 			return fmt.Errorf("--extension %q: %s", name, extensionAdvice)
 		}
 	}
@@ -127,9 +135,18 @@ func (d *Deployment) installExtensions(ctx context.Context) error {
 	if unchanged || len(d.Extensions) == 0 {
 		return nil
 	}
-	text, err := json.MarshalIndent(next, "", "  ")
+	return next.save(d.Dir)
+}
+
+// SaveExtensions makes every deployment of a new cluster directory install these packages.
+func SaveExtensions(dir string, names []string) error {
+	return savedExtensions{Format: extensionsFormat, Extensions: names}.save(dir)
+}
+
+func (s savedExtensions) save(dir string) error {
+	text, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
 		return err
 	}
-	return atomicfile.Write(d.extensionsFile(), append(text, '\n'), 0o644)
+	return atomicfile.Write(filepath.Join(dir, extensionsName), append(text, '\n'), 0o644)
 }
