@@ -48,8 +48,8 @@ func TestRecoveryRunbookRepeated(t *testing.T) {
 	c = start("one", "two")
 	c.awaitBackupAfter("")
 	c.wantText(c.log(c.Nodes[0]), "backup is damaged, restoring an earlier one")
-	if list := c.Primary().MustRun("config", "list"); !regexp.MustCompile(`work_mem +17MB +postgresql.conf`).MatchString(list) {
-		t.Errorf("the restored setting is not listed:\n%s", list)
+	if list := c.Primary().MustRun("config", "list"); !regexp.MustCompile(`work_mem +17MB +config set`).MatchString(list) {
+		t.Errorf("the restored setting is not cluster-wide:\n%s", list)
 	}
 	c.Primary().Exec("postgres", "INSERT INTO public.t SELECT generate_series(101, 500)")
 	lose(c)

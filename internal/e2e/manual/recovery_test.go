@@ -81,9 +81,8 @@ func createFromTheArchive(s *site, page *manualtest.Page) []*host {
 	s.shows(hosts[0].run(page.Span("holdfast status")), "Failover: ready")
 	s.shows(w.run(`PGPASSWORD=$(cut -d: -f5 orders/app.pgpass | head -n 1) psql -XAtw -h 10.0.1.1 -U app -c 'SELECT current_user'`), "app")
 	hosts[1].await(psql("app", countInvoices), "43")
-	s.shows(hosts[0].run(page.Span("holdfast config list")), "…work_mem…17MB…postgresql.conf…")
-	hosts[0].run(page.Span("holdfast config set") + " work_mem=18MB")
-	hosts[1].await(psql("app", "SHOW work_mem"), "18MB")
+	s.shows(hosts[0].run(page.Span("holdfast config list")), "…work_mem…17MB…config set…")
+	hosts[0].run(page.Span("holdfast acknowledge restore-differs"))
 	return hosts
 }
 

@@ -54,8 +54,8 @@ var parts = map[string]part{
 		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
-		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery ScheduleRetentionAndCopy")},
 		{"rollback", in("e2e/backup", "RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
+		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
