@@ -172,7 +172,7 @@ func TestInitCarriesOrNamesEveryKey(t *testing.T) {
 		}
 	})
 	const want = "state run identity members listen postgres.bin postgres.data postgres.user postgres.settings postgres.hba http.listen http.token " +
-		"notify.webhook notify.format notify.ping"
+		"hooks.on_role_change notify.webhook notify.format notify.command notify.ping"
 	if got := strings.Join(notCarried, " "); got != want {
 		t.Errorf("not carried: %s\nwant:        %s", got, want)
 	}

@@ -310,11 +310,11 @@ func TestRollbackKeepsDisks(t *testing.T) {
 	target := c.deleteOrders()
 	a.Exec("postgres", "CREATE TABLESPACE late LOCATION '"+late+"'", "CREATE TABLE public.later () TABLESPACE late")
 	certificate := filepath.Join(a.DataDir(), "users.crt")
-	c.must(os.WriteFile(certificate, nil, 0o644))
+	a.Exec("postgres", "COPY (SELECT 1) TO '"+certificate+"'")
 
 	c.wantText(a.Run("cluster", "rollback", target, "--yes").String(), "encrypted")
 	done := c.rollBack(a, target, "--yes", keyFlag)
-	c.wantOrders(100)
+	c.wantOrders(100, "degraded")
 	c.wantEntries(early, "PG_")
 	if left, _ := os.ReadDir(late); len(left) > 0 {
 		t.Errorf("the tablespace that is gone has left %v", left)

@@ -36,14 +36,14 @@ func (s *Spec) Inherit(d description.Description, given func(key string) bool) (
 		inherit("cross_zone", func(s *Spec) { s.CrossZone = new(false) })
 	}
 	inherit("timing", func(s *Spec) { s.Timing = old.Timing })
-	inherit("hooks", func(s *Spec) { s.Hooks = old.Hooks })
+	inherit("hooks", func(s *Spec) { s.Hooks.Timeout = old.Hooks.Timeout }) // no programs: in a rehearsal, one could take the live cluster's address
 	inherit("replay", func(s *Spec) { s.Replay = old.Replay })
 	inherit("page_check", func(s *Spec) { s.PageCheck = old.PageCheck })
 	inherit("postgres.slot_cap", func(s *Spec) { s.SlotCap = old.Postgres.SlotCap })
 	inherit("postgres.replication_port", func(s *Spec) { s.ReplicationPort = old.Postgres.ReplicationPort })
 	inherit("postgres.tls", func(s *Spec) { s.TLS = old.Postgres.TLS })
 	inherit("postgres.settings", func(s *Spec) { s.Settings = inheritedSettings(old.Postgres.Settings, s.Settings) })
-	inherit("notify", func(s *Spec) { s.Notify = notify.Settings{Command: old.Notify.Command, Repeat: old.Notify.Repeat} })
+	inherit("notify", func(s *Spec) { s.Notify = notify.Settings{Repeat: old.Notify.Repeat} })
 	inherit("notify", func(s *Spec) { s.Notify.Email = old.Notify.Email }) // invalid if its password was left out
 	if s.Archive.URL != "" {
 		inherit("archive", func(s *Spec) { s.Archive = inheritedArchive(old.Archive, s.Archive, s.FromArchive) })
@@ -88,14 +88,8 @@ func (s Spec) promotable() (n int) {
 // Files returns the fields of c that name a file which each host needs, and which can be inherited.
 func Files(c *config.Node) []*string {
 	tls, a := &c.Postgres.TLS, &c.Archive
-	files := []*string{&tls.Cert, &tls.Key, &tls.CA, &c.Notify.Email.PasswordFile,
+	return []*string{&tls.Cert, &tls.Key, &tls.CA, &c.Notify.Email.PasswordFile,
 		&a.CredentialsFile, &a.CAFile, &a.AgeIdentityFile, &a.CopyTo.CredentialsFile, &a.CopyTo.CAFile}
-	for _, command := range [][]string{c.Hooks.OnRoleChange, c.Notify.Command} {
-		if len(command) > 0 {
-			files = append(files, &command[0])
-		}
-	}
-	return files
 }
 
 // rebaseFiles moves the files in the old configuration directory to the new one.
