@@ -132,7 +132,7 @@ func (a *agent) connect(mux *transport.Mux, conf *tls.Config) {
 	}
 	a.peers.Handshake = transport.Handshake{ProcessID: a.ID, Since: a.Started.UnixNano(), Format: store.Format}
 	a.peers.AllowCallBacks(mux)
-	a.peers.OnCallBack = func() { a.CheckLinks.Store(true) }
+	a.peers.OnCallBack = a.RequestLinkCheck
 	a.peers.Accept = func(h transport.Handshake) bool {
 		return !a.Lineage.Get().Differs(change.Lineage{Born: h.Born}) && a.Roster.Current().CompareJoins(h.Joins) == 0
 	}

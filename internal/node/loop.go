@@ -66,7 +66,7 @@ func (l *eventLoop) run(ctx context.Context, disk cluster.Disk) error {
 			}
 		case <-ticker.C:
 			ticker.Reset(pulse.Next(time.Now(), l.Timing.Heartbeat))
-			if l.CheckLinks.Swap(false) {
+			if l.TakeLinkCheck() {
 				s = l.step(s, cluster.CheckLinks{})
 			}
 			s = l.step(s, l.pace.tick())

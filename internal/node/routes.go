@@ -44,7 +44,7 @@ func (a *agent) peerRoutes() http.Handler {
 	server.FromPeer(mux, transport.PathPropose, a.store.ServePropose)
 	server.FromPeer(mux, transport.PathStatus, func(_ context.Context, _ cluster.Identity, req status.Request) (api.Local, error) {
 		if !req.Routine {
-			a.CheckLinks.Store(true)
+			a.RequestLinkCheck()
 		}
 		return a.status.Local(), nil
 	})

@@ -72,11 +72,14 @@ func assemble(cfg Config, user pgenv.User) *Instance {
 	i.maintainer = maintainer.New(en, i.config, i.observed, i.postmaster, i.sessions, replslot.NewKeeper(en, i.config, i.postmaster, i.certs, i.peers))
 	i.checker = checker.New(en, i.config, i.observed, i.data, i.postmaster, i.sessions, failures, i.work, i.rebuilder.CheckReplacedPages)
 	i.promotions = monitor.NewPromotionWatch(en, i.data)
-	i.monitor = monitor.New(en, i.promotions, i.checker, i.observed, i.walFiles, i.upstream, i.data, i.postmaster, i.sessions,
-		i.access, i.walCache, i.syncRep, i.audit, i.slots, i.catchUp, standby.NewConflictResolver(en, i.config, i.postmaster), i.order,
-		cfg.LogLine, cfg.Zeroed)
 	i.hostLoad = hostload.New(en, i.postmaster)
 	i.prober = probe.New(en, i.observed, i.postmaster, i.sessions, i.hostLoad)
+	i.monitor = monitor.New(en,
+		monitor.Sources{Postmaster: i.postmaster, Sessions: i.sessions, Data: i.data, WALFiles: i.walFiles, WALCache: i.walCache,
+			Upstream: i.upstream, Checker: i.checker, Promotions: i.promotions, HasNoXIDs: i.prober.HasNoXIDs},
+		monitor.Listeners{Observed: i.observed, Order: i.order, Access: i.access, SyncRep: i.syncRep, Audit: i.audit, Slots: i.slots,
+			CatchUp: i.catchUp, Conflicts: standby.NewConflictResolver(en, i.config, i.postmaster), LogLine: cfg.LogLine, Zeroed: cfg.Zeroed})
+	en.Observe(pgenv.Conditions{Converting: i.upgrader.Converting, Overloaded: i.prober.Overloaded})
 	return i
 }
 

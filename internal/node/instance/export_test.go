@@ -34,5 +34,5 @@ const IncludeLine = "include = '" + pgconf.DurableName + "'"
 // Waits says whether the running server's commits are known to wait where SSN says so.
 func (i *Instance) Waits() bool {
 	s := i.postmaster.Current()
-	return s != nil && s.SyncVerified.Load()
+	return s != nil && s.SyncVerified()
 }

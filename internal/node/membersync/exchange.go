@@ -83,7 +83,7 @@ func (s *Syncer) ExchangeWithSilent(ctx context.Context) {
 
 // ServeMembers answers transport.PathMembers.
 func (s *Syncer) ServeMembers(_ context.Context, from cluster.Identity, theirs Message) Message {
-	if s.proc.Recovering.Load() {
+	if s.proc.Recovering() {
 		return Message{Recovering: true}
 	}
 	if change.Heeds(s.ownRoster().Side(s.proc.OwnHost().Identity), theirs.Side(from)) {
@@ -99,7 +99,7 @@ func (s *Syncer) meet(from cluster.Identity, theirs Message) {
 	s.meeting.Lock()
 	defer s.meeting.Unlock()
 	self, inspected := s.founder()
-	if !inspected || theirs.Recovering || s.proc.Recovering.Load() {
+	if !inspected || theirs.Recovering || s.proc.Recovering() {
 		return
 	}
 	last := s.store.Logged()

@@ -122,7 +122,7 @@ func (s *Syncer) checkJoin(ctx context.Context, q JoinRequest) error {
 	old, _ := m.Host(q.Host.Name)
 	known := old.Identity == q.Host.Identity
 	switch {
-	case s.proc.Recovering.Load():
+	case s.proc.Recovering():
 		return fmt.Errorf("%s is recovering the cluster", s.proc.Self)
 	case s.proc.MemberID != "" && m.Version == 0:
 		return fmt.Errorf("%s has not joined yet either", s.proc.Self)

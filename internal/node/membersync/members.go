@@ -94,7 +94,7 @@ func (s *Syncer) Run(ctx context.Context) {
 	var warned time.Time
 	for {
 		tick := time.After(pulse.Next(time.Now(), Interval))
-		if wait.Until(ctx, Interval/20, func() bool { return !s.proc.Recovering.Load() }) != nil {
+		if wait.Until(ctx, Interval/20, func() bool { return !s.proc.Recovering() }) != nil {
 			return
 		}
 		v := s.obs.Latest()

@@ -68,8 +68,7 @@ type Process struct {
 	Lineage  *lineage.File
 	Release  pgversion.File
 
-	Recovering atomic.Bool // a recovery is not final: the member list is neither sent nor taken
-	CheckLinks atomic.Bool // the core is to probe its links soon
+	recovering, checkLinks atomic.Bool
 
 	Ctx    context.Context
 	Cancel context.CancelCauseFunc // ends this run; the cause decides what the agent does next
@@ -246,3 +245,18 @@ func ModeOf(c *config.Node) cluster.Mode {
 	}
 	return cluster.Preferred
 }
+
+// Recovering reports whether a recovery is not final. The member list is then neither sent nor taken.
+func (p *Process) Recovering() bool { return p.recovering.Load() }
+
+// BeginRecovery reports false if one has begun already. Only package recovery calls it and EndRecovery.
+func (p *Process) BeginRecovery() bool { return !p.recovering.Swap(true) }
+
+// EndRecovery follows a recovery that is final or rolled back.
+func (p *Process) EndRecovery() { p.recovering.Store(false) }
+
+// RequestLinkCheck makes the core probe its links soon.
+func (p *Process) RequestLinkCheck() { p.checkLinks.Store(true) }
+
+// TakeLinkCheck is for the event loop. It reports whether a check was requested since its last call.
+func (p *Process) TakeLinkCheck() bool { return p.checkLinks.Swap(false) }

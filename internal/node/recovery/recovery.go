@@ -44,12 +44,14 @@ type Recoverer struct {
 	recovered cluster.ClusterState // set by change.InspectWAL
 }
 
-// New returns a Recoverer, and sets p.Recovering if a recovery is not final. inst and
+// New returns a Recoverer, and marks p as recovering if a recovery is not final. inst and
 // backups are nil on a witness.
 func New(p *process.Process, obs *observe.Observations, state *store.Store, client *transport.Client, inst *instance.Instance, backups *backup.Service, progress *Progress) *Recoverer {
 	a := &Recoverer{proc: p, obs: obs, store: state, client: client, inst: inst, backups: backups, progress: progress}
 	_, err := os.Stat(a.storedRecovery().Path)
-	p.Recovering.Store(err == nil)
+	if err == nil {
+		p.BeginRecovery()
+	}
 	return a
 }
 
@@ -90,7 +92,7 @@ func (rec *Recoverer) formerVoterDir() string { return rec.proc.VoterDir() + ".b
 // Check says what a recovery from this node may lose. The text is empty if the cluster has
 // been recovered here, or is being recovered.
 func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Survey, err error) {
-	if rec.proc.Recovering.Load() {
+	if rec.proc.Recovering() {
 		return "", s, nil
 	}
 	if rec.inst == nil {
@@ -126,12 +128,12 @@ func (rec *Recoverer) Begin(ctx context.Context, shown *change.Consent) error {
 			return process.Refusal(err)
 		}
 	}
-	if rec.proc.Recovering.Swap(true) {
+	if !rec.proc.BeginRecovery() {
 		return nil
 	}
 	rec.saved = File{Record: store.Record{Format: store.FormatOf(s.Last), Cluster: rec.proc.Config.Cluster, State: s.Last}, Version: fileFormat, Roster: rec.proc.Roster.Current()}
 	if err := process.RunSteps(ctx, change.ConfirmRecovery(), rec.do); !errors.Is(err, process.ErrRestart) {
-		rec.proc.Recovering.Store(false)
+		rec.proc.EndRecovery()
 		return err
 	}
 	p := rec.progress
@@ -237,7 +239,7 @@ func (rec *Recoverer) abandon(why error) {
 
 // Commit carries out cluster.CommitRecovery.
 func (rec *Recoverer) Commit(ctx context.Context) (ok bool) {
-	if !rec.proc.Recovering.Load() {
+	if !rec.proc.Recovering() {
 		return true
 	}
 	err := process.RunSteps(ctx, change.CommitRecovery(cluster.Correct), rec.do)
@@ -283,7 +285,7 @@ func (rec *Recoverer) do(ctx context.Context, step change.Step) error {
 		}
 		rec.proc.Log.Warn("recovered the cluster from this node", "from_timeline", change.TimelineOf(p.postgres), "lsn", p.postgres.End.Text())
 		p.stage = change.RecoveryNone
-		rec.proc.Recovering.Store(false)
+		rec.proc.EndRecovery()
 		return nil
 	case change.RemoveLog:
 		return flushed(os.RemoveAll(rec.proc.VoterDir()))

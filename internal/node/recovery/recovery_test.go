@@ -58,7 +58,7 @@ func recoveryStart(t *testing.T, s *nodetest.Survivor, kept *Progress) (images [
 func checkRecoveryEnds(t *testing.T, s *nodetest.Survivor, x nodetest.Image, voter uint64, members cluster.Membership) {
 	s.CrashTwice(x, func() []nodetest.Image { return recoveryStart(t, s, nil) }, func(when string) {
 		withRecoverer(s, nil, func(a *Recoverer) {
-			unfinished := a.proc.Recovering.Load()
+			unfinished := a.proc.Recovering()
 			if provisional, err := a.Resume(a.proc.Ctx, 0); provisional || unfinished != errors.Is(err, process.ErrRestart) || !unfinished && err != nil {
 				t.Fatalf("%s: provisional %t, %v", when, provisional, err)
 			}

@@ -68,7 +68,7 @@ func (r *Reporter) Local() api.Local {
 	l := api.Local{Node: r.proc.Self, Version: r.proc.Options.Version, Since: r.proc.Started, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
 		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.Postgres, Alarms: r.obs.ActiveAlarms(), Startup: v.Startup, Failed: v.Failed,
 		Disks: r.sources.Disks.Volumes(), Certificates: r.sources.Certificates()}
-	l.Recovering, l.RecoveryAbandoned = r.proc.Recovering.Load(), r.sources.RecoveryAbandoned()
+	l.Recovering, l.RecoveryAbandoned = r.proc.Recovering(), r.sources.RecoveryAbandoned()
 	if !v.Known {
 		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
@@ -114,7 +114,7 @@ type Request struct {
 
 // Cluster asks every member and combines the answers.
 func (r *Reporter) Cluster(ctx context.Context) api.Status {
-	r.proc.CheckLinks.Store(true)
+	r.proc.RequestLinkCheck()
 	s, _ := r.assemble(ctx, Request{})
 	return s
 }

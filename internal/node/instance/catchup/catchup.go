@@ -225,7 +225,7 @@ func (r *catchUpRun) feed(h xlog.History, rep wal.Report, replaying wal.Segment)
 		}
 		r.fed = seg.End
 		r.busyAt.Store(int64(time.Since(processStart)))
-		r.upstream.Fed.Store(true)
+		r.upstream.NoteFed()
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ type CA struct {
 	*pgenv.Env
 
 	ca      atomic.Pointer[pki.CA]
-	Server  atomic.Pointer[pki.ServerCertificate] // the user's own, or nil
+	server  atomic.Pointer[pki.ServerCertificate] // the user's own, or nil
 	filesMu sync.Mutex                            // held across writes to tmpfs
 }
 

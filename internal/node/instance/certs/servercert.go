@@ -32,14 +32,14 @@ func (rc *CA) ExtendIfDue() error {
 // always among them, for a return to the built-in certificate. Clients of the replication roles
 // are verified by the replication CA alone.
 func (rc *CA) ServerRoots() []byte {
-	if s := rc.Server.Load(); s != nil {
+	if s := rc.server.Load(); s != nil {
 		return slices.Concat(rc.ca.Load().CertPEM, s.RootPEM)
 	}
 	return rc.ca.Load().CertPEM
 }
 
 func (rc *CA) serverPair() (pki.KeyPair, error) {
-	if s := rc.Server.Load(); s != nil {
+	if s := rc.server.Load(); s != nil {
 		return s.KeyPair, nil
 	}
 	r := Request("holdfast-server-" + rc.Cluster + "-" + string(rc.Self))
@@ -78,9 +78,12 @@ func (rc *CA) ServerFilesCurrent() bool {
 		return false
 	}
 	certPEM, _ := rc.ReadAsPostgres(rc.tlsPath("server.crt"))
-	if s := rc.Server.Load(); s != nil {
+	if s := rc.server.Load(); s != nil {
 		return bytes.Equal(certPEM, s.CertPEM)
 	}
 	certs, err := pki.ParseCertificates(certPEM)
 	return err == nil && ca.Signed(certs[0])
 }
+
+// UseServerCertificate sets the user's own certificate, or with nil returns to the generated one.
+func (rc *CA) UseServerCertificate(own *pki.ServerCertificate) { rc.server.Store(own) }

@@ -300,18 +300,18 @@ func threadTime(fn func()) time.Duration {
 	return time.Duration(after.Nano() - before.Nano())
 }
 
-// limitsOf returns the limits of s, or nil. It asks a server that an earlier agent process started.
+// limitsOf returns the limits of s, or nil.
 func (ck *Checker) limitsOf(ctx context.Context, s *postmaster.Server) *pgconf.Limits {
-	if l := s.Limits.Load(); l != nil {
-		return l
-	}
+	return s.Limits(func() *pgconf.Limits { return ck.queryLimits(ctx) })
+}
+
+func (ck *Checker) queryLimits(ctx context.Context) *pgconf.Limits {
 	l := &pgconf.Limits{}
 	for i, name := range wal.LimitNames {
 		if !ck.query(ctx, "SELECT setting::int, source = 'command line' FROM pg_settings WHERE name = $1", []any{name}, &l.Values[i], &l.Inherited[i]) {
 			return nil
 		}
 	}
-	s.Limits.Store(l)
 	return l
 }
 

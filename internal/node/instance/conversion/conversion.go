@@ -165,13 +165,13 @@ func (c *Conversion) convert(ctx context.Context, t cluster.Timeline) (out Conve
 	if err := old.staging.BeginConversion(); err != nil {
 		return out, err
 	}
-	old.Converting.Store(true)
+	old.converting.Store(true)
 	if err = job.Upgrade(ctx); err == nil {
 		_, err = job.Finish(ctx)
 	}
 	err = errors.Join(err, old.staging.EndConversion())
 	old.walCache.Invalidate()
-	old.Converting.Store(false)
+	old.converting.Store(false)
 	if err = cmp.Or(err, ctx.Err()); err == nil {
 		err = c.setTimeline(ctx, t)
 	}

@@ -3,6 +3,8 @@
 package conversion
 
 import (
+	"sync/atomic"
+
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
@@ -25,7 +27,12 @@ type Upgrader struct {
 	staging    *staging.Area
 	databases  *databases.Databases
 	work       *worker.Queue
+
+	converting atomic.Bool
 }
+
+// Converting is the source of pgenv.Env.Converting.
+func (u *Upgrader) Converting() bool { return u.converting.Load() }
 
 // New does no I/O.
 func New(en *pgenv.Env, config *pgconf.Config, pm *postmaster.Postmaster, ss *session.Sessions, walCache *localwal.Cache,

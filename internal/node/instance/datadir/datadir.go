@@ -219,7 +219,7 @@ func (dd *Directory) HasOtherMajor() bool {
 
 // HasUsableData reports whether the data directory is managed, and these programs may start it.
 func (dd *Directory) HasUsableData() bool {
-	return fileops.Exists(filepath.Join(dd.DataDir, IncarnationName)) && !dd.RewindInterrupted() && !dd.Converting.Load() && !dd.HasOtherMajor()
+	return fileops.Exists(filepath.Join(dd.DataDir, IncarnationName)) && !dd.RewindInterrupted() && !dd.Converting() && !dd.HasOtherMajor()
 }
 
 // ScanData returns the worst problem with the directory's files. Without deep, it checks only the top.

@@ -155,7 +155,7 @@ func (mt *Maintainer) round(ctx context.Context) error {
 
 // nameBusySessions keeps the last names when a failover has ended the sessions.
 func (mt *Maintainer) nameBusySessions(ctx context.Context) {
-	was, is := mt.wasOverloaded, mt.Overloaded.Load()
+	was, is := mt.wasOverloaded, mt.Overloaded()
 	if mt.wasOverloaded = is; !is {
 		return
 	}

@@ -30,43 +30,48 @@ import (
 // Monitor polls Postgres and passes what it sees to the parts that repair drift.
 type Monitor struct {
 	*pgenv.Env
-	promotions *PromotionWatch
-	checker    *checker.Checker
-	observed   *observed.State
-	walFiles   *localwal.Files
-	upstream   *peer.Upstream
-	data       *datadir.Directory
-	postmaster *postmaster.Postmaster
-	sessions   *session.Sessions
-	access     *access.Access
-	walCache   *localwal.Cache
-	syncRep    *syncrep.Manager
-	audit      *syncrep.CommitAudit
-	slots      *replslot.Manager
-	catchUp    *catchup.Manager
-	conflicts  *standby.ConflictResolver
-	logLine    func(string)                    // may be nil
-	zeroed     func(file string, block uint32) // may be nil
+	from Sources
+	to   Listeners
 
-	order   *worker.EventOrder
 	flushes flushTracker
 	details atomic.Pointer[pollDetails] // of the last poll that read them
+	zeroed  atomic.Pointer[catalogCheck]
 
 	mu         sync.Mutex
 	refusingAt time.Time          // last scan by pollRefusing
 	receivedBy *postmaster.Server // last server that received WAL while refusing connections
 }
 
+// Sources are the parts that a poll reads.
+type Sources struct {
+	Postmaster *postmaster.Postmaster
+	Sessions   *session.Sessions
+	Data       *datadir.Directory
+	WALFiles   *localwal.Files
+	WALCache   *localwal.Cache
+	Upstream   *peer.Upstream
+	Checker    *checker.Checker
+	Promotions *PromotionWatch
+	HasNoXIDs  func(*postmaster.Server) bool
+}
+
+// Listeners are the parts that record a poll, or correct what it finds.
+type Listeners struct {
+	Observed  *observed.State
+	Order     *worker.EventOrder
+	Access    *access.Access
+	SyncRep   *syncrep.Manager
+	Audit     *syncrep.CommitAudit
+	Slots     *replslot.Manager
+	CatchUp   *catchup.Manager
+	Conflicts *standby.ConflictResolver
+	LogLine   func(string)                    // may be nil
+	Zeroed    func(file string, block uint32) // may be nil
+}
+
 // New does no I/O.
-func New(en *pgenv.Env, promotions *PromotionWatch, ck *checker.Checker, seen *observed.State,
-	walFiles *localwal.Files, upstream *peer.Upstream, data *datadir.Directory, pm *postmaster.Postmaster,
-	ss *session.Sessions, clients *access.Access, walCache *localwal.Cache, sr *syncrep.Manager,
-	audit *syncrep.CommitAudit, slots *replslot.Manager, catchUp *catchup.Manager, conflicts *standby.ConflictResolver,
-	order *worker.EventOrder, logLine func(string), zeroed func(file string, block uint32)) *Monitor {
-	return &Monitor{Env: en, promotions: promotions, checker: ck, observed: seen, walFiles: walFiles,
-		upstream: upstream, data: data, postmaster: pm, sessions: ss, access: clients,
-		walCache: walCache, syncRep: sr, audit: audit, slots: slots, catchUp: catchUp,
-		conflicts: conflicts, order: order, logLine: logLine, zeroed: zeroed}
+func New(en *pgenv.Env, from Sources, to Listeners) *Monitor {
+	return &Monitor{Env: en, from: from, to: to}
 }
 
 const (
@@ -98,7 +103,7 @@ func (mo *Monitor) Run(ctx context.Context, tell func(cluster.Event)) {
 			logsAt = w.filesAt
 			mo.readLog(logs)
 		}
-		ticket := mo.order.Begin()
+		ticket := mo.to.Order.Begin()
 		v := mo.pollWith(ctx, w)
 		if ctx.Err() != nil {
 			return
@@ -121,7 +126,7 @@ func (mo *Monitor) Run(ctx context.Context, tell func(cluster.Event)) {
 			every = fastInterval
 		}
 		if fresh || now.Sub(toldAt) >= idleInterval-busyInterval {
-			if !mo.order.ReportPoll(ticket, func() { tell(cluster.PostgresSeen{Postgres: v}) }) {
+			if !mo.to.Order.ReportPoll(ticket, func() { tell(cluster.PostgresSeen{Postgres: v}) }) {
 				timer.Reset(0)
 				continue
 			}
@@ -134,10 +139,10 @@ func (mo *Monitor) Run(ctx context.Context, tell func(cluster.Event)) {
 // readLog passes on the new lines of the server log.
 func (mo *Monitor) readLog(t *postmaster.LogTail) {
 	for _, line := range t.Lines() {
-		if mo.logLine != nil {
-			mo.logLine(line)
+		if mo.to.LogLine != nil {
+			mo.to.LogLine(line)
 		}
-		mo.syncRep.CountCancelled(line)
+		mo.to.SyncRep.CountCancelled(line)
 	}
 }
 
@@ -165,7 +170,7 @@ func positionsChanged(a, b cluster.Postgres) bool {
 // InspectWAL answers with the flushed and verified WAL of the data directory.
 func (mo *Monitor) InspectWAL(ctx context.Context) cluster.Done {
 	w := mo.acquireSpare(ctx)
-	defer mo.sessions.Release(w.Lease)
+	defer mo.from.Sessions.Release(w.Lease)
 	seen := mo.pollWith(ctx, w)
 	if seen.Running && seen.Primary {
 		wait.Sleep(ctx, 25*time.Millisecond) // the core retries until the primary has stopped
@@ -183,15 +188,15 @@ func (mo *Monitor) InspectWAL(ctx context.Context) cluster.Done {
 			return cluster.Done{Postgres: &seen, Why: "a walreceiver is still streaming"}
 		}
 	}
-	rep, err := mo.walCache.Scan(ctx, s, localwal.ScanVerified)
+	rep, err := mo.from.WALCache.Scan(ctx, s, localwal.ScanVerified)
 	if err != nil {
 		return cluster.Done{Postgres: &seen, Why: err.Error()}
 	}
 	applyWALReport(&seen, rep)
 	seen.AtLeast = false // the poll may have given up on its own scan
-	mo.promotions.annotate(&seen)
+	mo.from.Promotions.annotate(&seen)
 	mo.discountInterruptedRewind(&seen)
 	seen.Replayed = min(seen.Replayed, rep.End)
-	mo.observed.Amend(seen) // polls fall back to this while the server refuses connections
+	mo.to.Observed.Amend(seen) // polls fall back to this while the server refuses connections
 	return cluster.Done{OK: true, Postgres: &seen}
 }

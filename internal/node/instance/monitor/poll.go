@@ -28,14 +28,14 @@ func (mo *Monitor) Poll(ctx context.Context) cluster.Postgres {
 // PollOnSpare observes the instance on the spare connection, which is quicker during a failover.
 func (mo *Monitor) PollOnSpare(ctx context.Context) cluster.Postgres {
 	w := mo.acquireSpare(ctx)
-	defer mo.sessions.Release(w.Lease)
+	defer mo.from.Sessions.Release(w.Lease)
 	return mo.pollWith(ctx, w)
 }
 
 // acquireSpare returns the spare connection with the details of the last poll. The caller must release it.
 func (mo *Monitor) acquireSpare(ctx context.Context) *pollSession {
-	w := &pollSession{Lease: mo.sessions.Acquire(ctx)}
-	if last := mo.details.Load(); last != nil && last.of == mo.postmaster.Current() {
+	w := &pollSession{Lease: mo.from.Sessions.Acquire(ctx)}
+	if last := mo.details.Load(); last != nil && last.of == mo.from.Postmaster.Current() {
 		w.details, w.detailsAt = *last, time.Now() // run keeps them fresh
 	}
 	return w
@@ -43,19 +43,19 @@ func (mo *Monitor) acquireSpare(ctx context.Context) *pollSession {
 
 // pollWith observes the instance through w and records the result.
 func (mo *Monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgres {
-	if mo.Converting.Load() {
-		last, _ := mo.observed.Last()
+	if mo.Converting() {
+		last, _ := mo.to.Observed.Last()
 		return last
 	}
 	began := time.Now()
-	mo.postmaster.Discover()
-	s := mo.postmaster.Current()
-	v, known := mo.data.Status.View(s == nil || w.filesDue(time.Now()))
+	mo.from.Postmaster.Discover()
+	s := mo.from.Postmaster.Current()
+	v, known := mo.from.Data.Status.View(s == nil || w.filesDue(time.Now()))
 	if !known {
 		if s == nil {
 			return cluster.Postgres{Exists: true} // no history means that the state is unknown
 		}
-		v.Incarnation = mo.data.CurrentIncarnation() // assume that the running server uses the recorded directory
+		v.Incarnation = mo.from.Data.CurrentIncarnation() // assume that the running server uses the recorded directory
 	}
 	if s == nil {
 		w.Drop()
@@ -63,15 +63,15 @@ func (mo *Monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 	} else {
 		v = mo.pollRunning(ctx, w, s, v)
 	}
-	v.Made, v.ShutdownBlocked, v.WaitsCancelled = mo.data.CurrentIncarnation(), mo.postmaster.StopBlockers(), mo.syncRep.CancelledWaits()
-	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.access.AcceptsWrites(s)
-	short := mo.data.Status.Shortage()
-	v.DiskFull, v.NoSpace, v.NoXIDs = short.Full, short.None, s != nil && s.NoXIDs.Load()
-	mo.checker.Annotate(&v, s)
-	if !mo.observed.PromotedSince(began) { // or it would accept the former timeline again
-		mo.promotions.annotate(&v)
+	v.Made, v.ShutdownBlocked, v.WaitsCancelled = mo.from.Data.CurrentIncarnation(), mo.from.Postmaster.StopBlockers(), mo.to.SyncRep.CancelledWaits()
+	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.to.Access.AcceptsWrites(s)
+	short := mo.from.Data.Status.Shortage()
+	v.DiskFull, v.NoSpace, v.NoXIDs = short.Full, short.None, mo.from.HasNoXIDs(s)
+	mo.from.Checker.Annotate(&v, s)
+	if !mo.to.Observed.PromotedSince(began) { // or it would accept the former timeline again
+		mo.from.Promotions.annotate(&v)
 	}
-	return mo.observed.Record(v, s, began)
+	return mo.to.Observed.Record(v, s, began)
 }
 
 // pollRunning queries a running server, and falls back to the last observation if it does not
@@ -88,9 +88,9 @@ func (mo *Monitor) pollRunning(ctx context.Context, w *pollSession, s *postmaste
 	}
 	w.Drop()
 	defer func() {
-		seen.NeedsClone = seen.NeedsClone || !seen.Primary && (mo.upstream.LacksWAL() || session.LockedOut(err) && mo.hasZeroedCatalog(s))
+		seen.NeedsClone = seen.NeedsClone || !seen.Primary && (mo.from.Upstream.LacksWAL() || session.LockedOut(err) && mo.hasZeroedCatalog(s))
 	}()
-	last, of := mo.observed.Last()
+	last, of := mo.to.Observed.Last()
 	closed := session.SQLState(err) == session.CannotConnectNow && !v.Primary && (of != s || !last.Primary)
 	if closed && of == s {
 		if now, ok := mo.pollRefusing(ctx, s, last); ok {
@@ -103,7 +103,7 @@ func (mo *Monitor) pollRunning(ctx context.Context, w *pollSession, s *postmaste
 		return last
 	}
 	// This server has never answered, so use the data directory.
-	v = mo.observed.WithLastWAL(mo.data.Status.Stopped(v))
+	v = mo.to.Observed.WithLastWAL(mo.from.Data.Status.Stopped(v))
 	if len(v.History) == 0 && !v.Primary { // started by an earlier agent process
 		v, _ = mo.pollRefusing(ctx, s, v)
 	}
@@ -116,8 +116,8 @@ const clientCountInterval = 50 * time.Millisecond
 
 // clientCountDue reports whether to look for clients that the access mode does not allow.
 func (mo *Monitor) clientCountDue(w *pollSession, s *postmaster.Server, now time.Time) bool {
-	last, of := mo.observed.Last()
-	allowed := of == s && mo.access.CurrentMode().AdmitsClients(last.Primary)
+	last, of := mo.to.Observed.Last()
+	allowed := of == s && mo.to.Access.CurrentMode().AdmitsClients(last.Primary)
 	if allowed || !s.Managed || now.Sub(w.countAt) < clientCountInterval {
 		return false
 	}
@@ -131,7 +131,7 @@ func (mo *Monitor) queryServer(ctx context.Context, w *pollSession, s *postmaste
 		w.Of = s
 	}
 	if w.Conn == nil {
-		c, err := mo.sessions.Connect(ctx)
+		c, err := mo.from.Sessions.Connect(ctx)
 		if err != nil {
 			return err
 		}
@@ -141,8 +141,8 @@ func (mo *Monitor) queryServer(ctx context.Context, w *pollSession, s *postmaste
 	if err != nil {
 		return err
 	}
-	mo.observed.RecordAnswer()
-	mo.observed.Progress.Record(cluster.LSN(a.flushed)+a.standby.Received+a.standby.Replayed, time.Now())
+	mo.to.Observed.RecordAnswer()
+	mo.to.Observed.Progress.Record(cluster.LSN(a.flushed)+a.standby.Received+a.standby.Replayed, time.Now())
 	v.Primary = a.primary
 	if time.Since(w.detailsAt) > time.Second || w.details.of != s {
 		if err := mo.pollDetails(ctx, w, s, v.Primary); err != nil {
@@ -150,18 +150,18 @@ func (mo *Monitor) queryServer(ctx context.Context, w *pollSession, s *postmaste
 		}
 	}
 	v.Slots, v.ReloadRejected = w.details.slots, w.details.rejected
-	rejected, err := mo.access.CheckRules(ctx, w.Conn, s)
+	rejected, err := mo.to.Access.CheckRules(ctx, w.Conn, s)
 	if err != nil {
 		return err
 	}
 	v.ReloadRejected = v.ReloadRejected || rejected
-	mo.access.Enforce(s, v.Primary, a.clients)
-	mo.syncRep.Enforce(s, a.ssn, v.Primary)
+	mo.to.Access.Enforce(s, v.Primary, a.clients)
+	mo.to.SyncRep.Enforce(s, a.ssn, v.Primary)
 	if !v.Primary {
-		mo.conflicts.Resolve(ctx, w.Conn, a.standby.Status)
+		mo.to.Conflicts.Resolve(ctx, w.Conn, a.standby.Status)
 		return mo.pollStandby(ctx, a.standby, v)
 	}
-	if v.Senders, err = mo.syncRep.CheckSenders(ctx, w.Conn, a.senders); err != nil {
+	if v.Senders, err = mo.to.SyncRep.CheckSenders(ctx, w.Conn, a.senders); err != nil {
 		return err
 	}
 	v.Flushed = cluster.LSN(a.flushed)
@@ -176,18 +176,18 @@ func (mo *Monitor) queryServer(ctx context.Context, w *pollSession, s *postmaste
 
 // pollDetails checks what rarely changes: slots and configuration errors.
 func (mo *Monitor) pollDetails(ctx context.Context, w *pollSession, s *postmaster.Server, primary bool) error {
-	slots, err := mo.slots.List(ctx, w.Conn, primary)
+	slots, err := mo.to.Slots.List(ctx, w.Conn, primary)
 	if err != nil {
 		return err
 	}
 	if primary {
-		mo.audit.RefreshIfDue(s)
-		mo.catchUp.Discard()
-		if free, size := mo.data.Status.WalSpace(); size > 0 {
-			mo.slots.DropForSpace(ctx, w.Conn, slots, free, size)
+		mo.to.Audit.RefreshIfDue(s)
+		mo.to.CatchUp.Discard()
+		if free, size := mo.from.Data.Status.WalSpace(); size > 0 {
+			mo.to.Slots.DropForSpace(ctx, w.Conn, slots, free, size)
 		}
 	} else {
-		mo.slots.AdvanceOnStandby(ctx, w.Conn, slots)
+		mo.to.Slots.AdvanceOnStandby(ctx, w.Conn, slots)
 	}
 	// Both excluded errors mark a pending restart, which does not reject the reload.
 	var rejected bool
@@ -206,17 +206,17 @@ func (mo *Monitor) pollDetails(ctx context.Context, w *pollSession, s *postmaste
 func (mo *Monitor) pollStandby(ctx context.Context, x localwal.StandbyRow, v *cluster.Postgres) error {
 	s := x.Status
 	if s.Streaming {
-		v.Upstream, v.Received = mo.upstream.NodeAt(x.Host, x.Port), cluster.LSN(x.WrittenTo)
+		v.Upstream, v.Received = mo.from.Upstream.NodeAt(x.Host, x.Port), cluster.LSN(x.WrittenTo)
 	}
-	v.NeedsClone = mo.upstream.LacksWAL() || mo.data.RewindInterrupted()
-	rep, _, err := mo.walCache.ScanWithin(ctx, s, datadir.DiskWait)
+	v.NeedsClone = mo.from.Upstream.LacksWAL() || mo.from.Data.RewindInterrupted()
+	rep, _, err := mo.from.WALCache.ScanWithin(ctx, s, datadir.DiskWait)
 	if err != nil {
 		return err
 	}
 	applyWALReport(v, rep)
 	mo.discountInterruptedRewind(v)
 	v.Replayed = min(s.Replayed, v.End)
-	mo.observed.Replay.Observe(time.Now(), v.End, v.Replayed)
+	mo.to.Observed.Replay.Observe(time.Now(), v.End, v.Replayed)
 	v.Inconsistent = false // an inconsistent standby refuses connections
 	return nil
 }
@@ -225,13 +225,13 @@ func (mo *Monitor) pollStandby(ctx context.Context, x localwal.StandbyRow, v *cl
 // state, still streaming, while a transaction with many subtransactions is open.
 func (mo *Monitor) pollRefusing(ctx context.Context, of *postmaster.Server, v cluster.Postgres) (cluster.Postgres, bool) {
 	mo.mu.Lock()
-	rep, at, written := mo.walCache.LastPolled(), mo.refusingAt, mo.receivedBy
+	rep, at, written := mo.from.WALCache.LastPolled(), mo.refusingAt, mo.receivedBy
 	mo.mu.Unlock()
 	if time.Since(at) < refusingScanInterval {
 		return v, false
 	}
-	s := localwal.Status{Running: true, Written: len(mo.postmaster.Receivers()) > 0}
-	if mo.upstream.Fed.Swap(false) || s.Written {
+	s := localwal.Status{Running: true, Written: len(mo.from.Postmaster.Receivers()) > 0}
+	if mo.from.Upstream.TakeFed() || s.Written {
 		written = of
 	}
 	if len(v.History) > 0 && written != of {
@@ -240,7 +240,7 @@ func (mo *Monitor) pollRefusing(ctx context.Context, of *postmaster.Server, v cl
 	if written == of && (len(v.History) == 0 || slices.Equal(v.History, rep.History)) {
 		s.Replayed = rep.Last // resume from the previous scan
 	}
-	rep, fresh, err := mo.walCache.ScanWithin(ctx, s, time.Second) // not urgent, and the scan may be long
+	rep, fresh, err := mo.from.WALCache.ScanWithin(ctx, s, time.Second) // not urgent, and the scan may be long
 	mo.mu.Lock()
 	mo.refusingAt, mo.receivedBy = time.Now(), written
 	mo.mu.Unlock()
@@ -248,11 +248,11 @@ func (mo *Monitor) pollRefusing(ctx context.Context, of *postmaster.Server, v cl
 		return v, false
 	}
 	applyWALReport(&v, rep)
-	if s.Written || len(mo.postmaster.Receivers()) > 0 {
+	if s.Written || len(mo.from.Postmaster.Receivers()) > 0 {
 		v.End = v.Replayable // the tail may be partly written
 	}
 	mo.discountInterruptedRewind(&v)
-	v.NeedsClone = mo.upstream.LacksWAL() || mo.data.RewindInterrupted() || mo.walFiles.ConsistencyUnreachable(rep)
+	v.NeedsClone = mo.from.Upstream.LacksWAL() || mo.from.Data.RewindInterrupted() || mo.from.WALFiles.ConsistencyUnreachable(rep)
 	v.Replayed = min(rep.Redo, rep.Replayable)
 	return v, true
 }
@@ -266,22 +266,22 @@ func (mo *Monitor) pollStopped(ctx context.Context, v cluster.Postgres) cluster.
 		v.NeedsClone = true
 		return v
 	}
-	v = mo.data.Status.Stopped(v)
-	v.NeedsClone = mo.upstream.LacksWAL() || mo.data.RewindInterrupted()
-	rep, fresh, err := mo.walCache.ScanWithin(ctx, localwal.Status{}, datadir.DiskWait)
-	if err != nil && fresh && !v.Primary && !mo.data.RewindInterrupted() && mo.data.LostControlFile() {
+	v = mo.from.Data.Status.Stopped(v)
+	v.NeedsClone = mo.from.Upstream.LacksWAL() || mo.from.Data.RewindInterrupted()
+	rep, fresh, err := mo.from.WALCache.ScanWithin(ctx, localwal.Status{}, datadir.DiskWait)
+	if err != nil && fresh && !v.Primary && !mo.from.Data.RewindInterrupted() && mo.from.Data.LostControlFile() {
 		return cluster.Postgres{NeedsClone: true, Headroom: v.Headroom} // it can neither start nor say what it holds
 	}
 	if err != nil || !fresh {
 		mo.Log.Debug("cannot read WAL of stopped server", "error", err)
-		v = mo.observed.WithLastWAL(v)
+		v = mo.to.Observed.WithLastWAL(v)
 		v.AtLeast = !fresh
 		mo.discountInterruptedRewind(&v)
 		return v
 	}
 	applyWALReport(&v, rep)
 	mo.discountInterruptedRewind(&v)
-	v.NeedsClone = v.NeedsClone || mo.walFiles.ConsistencyUnreachable(rep)
+	v.NeedsClone = v.NeedsClone || mo.from.WALFiles.ConsistencyUnreachable(rep)
 	v.Replayed = rep.Replayable
 	if v.Primary {
 		return v
@@ -293,7 +293,7 @@ func (mo *Monitor) pollStopped(ctx context.Context, v cluster.Postgres) cluster.
 // discountInterruptedRewind marks nothing as replayable after an interrupted rewind: the WAL
 // may seen intact, but the pages come from two servers.
 func (mo *Monitor) discountInterruptedRewind(v *cluster.Postgres) {
-	if mo.data.RewindInterrupted() {
+	if mo.from.Data.RewindInterrupted() {
 		v.Replayable = 0
 	}
 }
@@ -307,14 +307,23 @@ func applyWALReport(v *cluster.Postgres, rep wal.Report) {
 // hasZeroedCatalog reports whether a standby refuses logins because of damage. The page check
 // cannot find that out, since it needs a login.
 func (mo *Monitor) hasZeroedCatalog(s *postmaster.Server) bool {
-	if s.Zeroed.Load() == nil {
-		z, zeroed := errors.AsType[datadir.ZeroedError](datadir.CheckSharedCatalogs(mo.DataDir))
-		if s.Zeroed.Store(&zeroed); zeroed {
-			mo.Log.Error("this standby needs a rebuild", "error", z)
-			if mo.zeroed != nil {
-				mo.zeroed(z.File, z.Block)
-			}
-		}
+	if last := mo.zeroed.Load(); last != nil && last.of == s {
+		return last.zeroed
 	}
-	return *s.Zeroed.Load()
+	z, zeroed := errors.AsType[datadir.ZeroedError](datadir.CheckSharedCatalogs(mo.DataDir))
+	mo.zeroed.Store(&catalogCheck{s, zeroed})
+	if !zeroed {
+		return false
+	}
+	mo.Log.Error("this standby needs a rebuild", "error", z)
+	if mo.to.Zeroed != nil {
+		mo.to.Zeroed(z.File, z.Block)
+	}
+	return true
+}
+
+// catalogCheck is the result of hasZeroedCatalog for one server.
+type catalogCheck struct {
+	of     *postmaster.Server
+	zeroed bool
 }

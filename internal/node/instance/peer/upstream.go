@@ -26,8 +26,14 @@ type Upstream struct {
 	leftAt     uint64 // the seq of the last stop, rebuild or change of upstream
 	endCatchUp func() // see OnLeave; may be nil
 
-	Fed atomic.Bool // a catch-up has added WAL since pollRefusing last read it
+	fed atomic.Bool
 }
+
+// NoteFed records that a catch-up has added WAL.
+func (up *Upstream) NoteFed() { up.fed.Store(true) }
+
+// TakeFed reports whether NoteFed was called since the last TakeFed.
+func (up *Upstream) TakeFed() bool { return up.fed.Swap(false) }
 
 func (up *Upstream) path() string { return filepath.Join(up.RunDir, "upstream") }
 

@@ -30,7 +30,7 @@ type Config struct {
 }
 
 // Env is the environment of one data directory: its paths, its programs, the Postgres user and the
-// agent's lifetime. It has no lock and refers to no other part.
+// agent's lifetime. It has no lock, and no state that a part may write.
 type Env struct {
 	Config
 	Log          *slog.Logger
@@ -40,9 +40,7 @@ type Env struct {
 	Lifetime   context.Context // cancelled when the agent stops
 	Background sync.WaitGroup  // goroutines that the agent waits for then
 
-	Converting atomic.Bool // pg_upgrade is starting and stopping servers on the data directory
-	Overloaded atomic.Bool // the core's verdict
-
+	conditions    Conditions
 	pollRequests  chan struct{}
 	fastPollUntil atomic.Int64 // nanoseconds since clockZero
 }
@@ -53,6 +51,25 @@ func New(lifetime context.Context, cfg Config, user User, log *slog.Logger) *Env
 		log = slog.New(slog.DiscardHandler)
 	}
 	return &Env{Config: cfg, Log: log, User: user, Lifetime: lifetime, pollRequests: make(chan struct{}, 1)}
+}
+
+// Conditions lets every part read two facts that later parts own.
+type Conditions struct {
+	Converting func() bool // see conversion.Upgrader
+	Overloaded func() bool // see probe.Prober
+}
+
+// Observe must be called before any part runs. Without it, no condition holds.
+func (en *Env) Observe(c Conditions) { en.conditions = c }
+
+// Converting reports whether pg_upgrade is starting and stopping servers on the data directory.
+func (en *Env) Converting() bool {
+	return en.conditions.Converting != nil && en.conditions.Converting()
+}
+
+// Overloaded returns the core's verdict on this host.
+func (en *Env) Overloaded() bool {
+	return en.conditions.Overloaded != nil && en.conditions.Overloaded()
 }
 
 // RequestedPolls receives a value after PollNow.
@@ -105,7 +122,7 @@ func (en *Env) Sibling(dir, bin string, major int) *Env {
 
 // Patiently returns a timeout for the host's present load.
 func (en *Env) Patiently(d time.Duration) time.Duration {
-	if en.Overloaded.Load() {
+	if en.Overloaded() {
 		return overloadedPatience * d
 	}
 	return d

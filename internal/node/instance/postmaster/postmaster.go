@@ -58,14 +58,24 @@ type Server struct {
 	proc.Process
 	Managed      bool // started by this or an earlier agent process
 	Exited       chan struct{}
-	logOffset    int64       // log size at its start; -1 if unknown
-	SyncVerified atomic.Bool // commits are known to wait for the standbys in the SSN
-	NoXIDs       atomic.Bool // the last probe was refused a transaction ID
+	logOffset    int64 // log size at its start; -1 if unknown
+	syncVerified atomic.Bool
 
 	stopBegan atomic.Pointer[time.Time] // nil until the agent stops it, and may kill it
 
-	Limits atomic.Pointer[pgconf.Limits] // nil until known
-	Zeroed atomic.Pointer[bool]          // see hasZeroedCatalog; nil until a login is refused
+	limits atomic.Pointer[pgconf.Limits] // nil until known
+}
+
+// SyncVerified reports whether commits are known to wait for the standbys in the SSN.
+func (s *Server) SyncVerified() bool { return s.syncVerified.Load() }
+
+// Limits returns those that s runs with, or nil. It calls ask for a server that an earlier agent
+// process started, until that has an answer.
+func (s *Server) Limits(ask func() *pgconf.Limits) *pgconf.Limits {
+	if s.limits.Load() == nil {
+		s.limits.CompareAndSwap(nil, ask())
+	}
+	return s.limits.Load()
 }
 
 // HasExited does not block.
@@ -173,7 +183,7 @@ func (pm *Postmaster) Launch(ctx context.Context) (started *Server, err error) {
 		return nil, err
 	}
 	s := &Server{Process: p, Managed: true, Exited: make(chan struct{}), logOffset: at}
-	s.Limits.Store(limits)
+	s.limits.Store(limits)
 	if ssn != "" && ssn == pm.config.WantedSSN() { // an SSN set at startup needs no verification
 		if err := pm.MarkSyncVerified(pm.Lifetime, s); err != nil {
 			pm.Log.Warn("cannot mark synchronous replication as verified", "error", err)
@@ -240,7 +250,7 @@ const discoverTimeout = time.Second
 func (pm *Postmaster) Discover() {
 	pm.procMu.Lock()
 	defer pm.procMu.Unlock()
-	if pm.currentLocked() != nil || pm.Converting.Load() {
+	if pm.currentLocked() != nil || pm.Converting() {
 		return
 	}
 	all := proc.InDataDir(pm.DataDir)
@@ -270,7 +280,7 @@ func (pm *Postmaster) Discover() {
 			lowerServer(pm.DataDir, p.PID)
 		}
 		known, err := os.ReadFile(pm.syncVerifiedPath())
-		s.SyncVerified.Store(s.Managed && err == nil && string(known) == s.ID())
+		s.syncVerified.Store(s.Managed && err == nil && string(known) == s.ID())
 		pm.srv = s
 		pm.watchExit(s, pidfd)
 		return
@@ -435,7 +445,7 @@ func (pm *Postmaster) MarkSyncVerified(within context.Context, s *Server) error 
 		if ssn == "" {
 			return nil
 		}
-		s.SyncVerified.Store(true)
+		s.syncVerified.Store(true)
 		return pm.WriteVolatile(pm.syncVerifiedPath(), []byte(s.ID()))
 	})
 }
@@ -443,7 +453,7 @@ func (pm *Postmaster) MarkSyncVerified(within context.Context, s *Server) error 
 // ClearSyncVerified withdraws that record, because an empty SSN is or may have been in effect.
 func (pm *Postmaster) ClearSyncVerified(s *Server) error {
 	return pm.config.WithWantedSSN(func(string) error {
-		s.SyncVerified.Store(false)
+		s.syncVerified.Store(false)
 		return fileops.Remove(pm.syncVerifiedPath())
 	})
 }
@@ -454,11 +464,11 @@ func (pm *Postmaster) LimitsTooLow() bool {
 	pm.procMu.Lock()
 	s := pm.srv
 	pm.procMu.Unlock()
-	if s == nil || s.Limits.Load() == nil {
+	if s == nil || s.limits.Load() == nil {
 		return false
 	}
 	primary, _ := wal.ReadLimits(pm.DataDir)
-	need, _ := s.Limits.Load().RestartNeed(primary)
+	need, _ := s.limits.Load().RestartNeed(primary)
 	return need == cluster.RestartRequired
 }
 

@@ -43,9 +43,11 @@ type Prober struct {
 
 	proof     commitProof
 	loggingIn atomic.Bool
-	failing   atomic.Bool // the core's verdict
 
-	locatedOf atomic.Pointer[postmaster.Server]
+	failing, overloaded atomic.Bool // the core's verdicts
+
+	refusedXID atomic.Pointer[postmaster.Server] // see HasNoXIDs
+	locatedOf  atomic.Pointer[postmaster.Server]
 
 	mu      sync.Mutex
 	loginAt time.Time // last probe on a new connection
@@ -66,7 +68,7 @@ func (pb *Prober) Run(ctx context.Context, tell func(cluster.Event)) {
 		if ctx.Err() != nil {
 			return
 		}
-		if pb.Overloaded.Load() {
+		if pb.Overloaded() {
 			outcome.Load = pb.load.Sample()
 		}
 		tell(outcome)
@@ -235,8 +237,10 @@ func (pb *Prober) probeOnce(ctx context.Context) (ok bool, err error) {
 	err = c.QueryRow(attempt, probeSQL, pgx.QueryExecModeExec).Scan(&wrote) // preparing it would take another round trip
 	pb.countCommit(wrote, err)
 	pb.sessions.OfferSpare(attempt, c, s)
-	if err == nil || session.SQLState(err) == programLimitExceeded {
-		s.NoXIDs.Store(err != nil)
+	if err == nil {
+		pb.refusedXID.CompareAndSwap(s, nil)
+	} else if session.SQLState(err) == programLimitExceeded {
+		pb.refusedXID.Store(s)
 	}
 	if err != nil {
 		return refusal(err) != cluster.RefusesNone, err
@@ -249,9 +253,15 @@ func (pb *Prober) probeOnce(ctx context.Context) (ok bool, err error) {
 
 // SetVerdicts passes on how the core judges the probes.
 func (pb *Prober) SetVerdicts(v cluster.View) {
-	pb.Overloaded.Store(v.Overloaded)
+	pb.overloaded.Store(v.Overloaded)
 	pb.failing.Store(v.ProbeFails)
 }
+
+// Overloaded is the source of pgenv.Env.Overloaded.
+func (pb *Prober) Overloaded() bool { return pb.overloaded.Load() }
+
+// HasNoXIDs reports whether the last probe of s was refused a transaction ID.
+func (pb *Prober) HasNoXIDs(s *postmaster.Server) bool { return s != nil && pb.refusedXID.Load() == s }
 
 // refusal classifies a connection error as starting or stopping, neither of which is a probe
 // failure. It relies on the forced lc_messages = C.

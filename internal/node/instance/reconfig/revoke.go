@@ -34,7 +34,7 @@ func (sr *Manager) RevokeReplication(ctx context.Context, slots []string) error 
 // UpdateCertificates makes Postgres present the user's certificate, or a built-in one if that is
 // nil. It also extends the replication CA in its last year. Without a change it only reads tmpfs.
 func (sr *Manager) UpdateCertificates(server *pki.ServerCertificate) error {
-	sr.certs.Server.Store(server)
+	sr.certs.UseServerCertificate(server)
 	err := sr.certs.ExtendIfDue()
 	if s := sr.postmaster.Current(); s == nil || !s.Managed || sr.certs.ServerFilesCurrent() {
 		return err

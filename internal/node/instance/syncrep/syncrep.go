@@ -149,7 +149,7 @@ func (sr *Manager) changeTask(id uint64, run *ssnChange, within context.Context,
 			sr.mu.Lock()
 			run.of = s
 			sr.mu.Unlock()
-			if last, _ := sr.observed.Last(); s != nil && !s.SyncVerified.Load() && last.Primary && want != "" {
+			if last, _ := sr.observed.Last(); s != nil && !s.SyncVerified() && last.Primary && want != "" {
 				first = pgname.SSN(sr.Cluster, pgconf.BlockAll) // the checkpointer may not have enabled waiting yet
 			}
 			return sr.permitSSN(within, first)
@@ -193,7 +193,7 @@ func (sr *Manager) apply(ctx, within context.Context, s *postmaster.Server, want
 		if err != nil {
 			return err
 		}
-		waits := s.SyncVerified.Load()
+		waits := s.SyncVerified()
 		switch {
 		case ssn == want && (want == "" || !primary || waits):
 			return nil
@@ -213,7 +213,7 @@ func (sr *Manager) apply(ctx, within context.Context, s *postmaster.Server, want
 		if err := sr.permitSSN(within, ssn); err != nil {
 			return err
 		}
-		if ssn == none && want == none && s.SyncVerified.Load() {
+		if ssn == none && want == none && s.SyncVerified() {
 			return nil
 		}
 	}
@@ -247,7 +247,7 @@ func (sr *Manager) reloadAndWait(ctx context.Context, s *postmaster.Server, ssn 
 	if err != nil {
 		return false, err
 	}
-	if was == "" && s.SyncVerified.Load() { // overridden, perhaps while no agent was running
+	if was == "" && s.SyncVerified() { // overridden, perhaps while no agent was running
 		if fresh {
 			sr.noteOverride(`""`)
 		}
@@ -300,7 +300,7 @@ func (sr *Manager) reloadAndWait(ctx context.Context, s *postmaster.Server, ssn 
 		if !done && time.Since(again) > due {
 			// The reload was rejected or overridden. Repair the files and retry.
 			again, due, repaired = time.Now(), time.Second, true
-			if overruled != "" && s.SyncVerified.Load() {
+			if overruled != "" && s.SyncVerified() {
 				sr.noteOverride(overruled)
 				if err := sr.postmaster.ClearSyncVerified(s); err != nil {
 					sr.Log.Error("cannot mark synchronous replication as unverified", "error", err)

@@ -23,7 +23,7 @@ func (sr *Manager) VerifyIfNeeded() bool {
 	want, run := sr.config.WantedSSN(), sr.change
 	sr.mu.Unlock()
 	s := sr.postmaster.Current()
-	if s == nil || !s.Managed || s.SyncVerified.Load() || want == "" {
+	if s == nil || !s.Managed || s.SyncVerified() || want == "" {
 		return false
 	}
 	if run == nil || run.hasEnded() {
