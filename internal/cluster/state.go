@@ -275,6 +275,7 @@ type View struct {
 	Primary      bool // acts as the named primary
 	Open         bool // accepts writes
 	Busy         bool // an operation on Postgres is under way
+	Recloning    bool // that operation replaces the data directory
 	Overloaded   bool // this host is too busy to answer promptly
 	Unpolled     bool // nothing is known yet about Postgres and its data directory
 	ProbeFails   bool // the write probe fails or hangs
@@ -290,7 +291,8 @@ type View struct {
 // View returns what can be told about s.
 func (s State) View() View {
 	v := View{ClusterState: s.cluster, Known: s.known, Leads: s.leader, Primary: s.lead.phase != leadOff,
-		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Promise: s.promise, Marks: s.marks}
+		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Recloning: s.op.id != 0 && s.op.kind == opReclone,
+		Promise: s.promise, Marks: s.marks}
 	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
 	v.Unpolled = !s.pgKnown && !s.cfg.Witness
 	v.HandingOver = s.hand.phase != handNone && !s.hand.restart

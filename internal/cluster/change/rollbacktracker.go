@@ -22,11 +22,13 @@ type RollbackTracker struct {
 
 // stopProgress is forgotten when the phase cluster.RollbackStopping ends.
 type stopProgress struct {
-	since            uint64
-	began, primaryAt time.Time
-	archiving        bool
-	archived         cluster.Point
-	failure          string
+	since       uint64
+	began       time.Time
+	primaryAt   time.Time // when it last answered
+	confirmedAt time.Time // when all copies that are needed last were
+	archiving   bool
+	archived    cluster.Point
+	failure     string
 }
 
 // RollbackFacts is what one agent observes during a rollback.
@@ -39,11 +41,12 @@ type RollbackFacts struct {
 
 // RollbackMember is an agent's report. It reads Version before the rest.
 type RollbackMember struct {
-	Node     cluster.NodeID
-	Version  uint64 // of the cluster state on which it acts
-	Busy     bool   // it is starting, stopping or rebuilding Postgres
-	Postgres cluster.Postgres
-	Copy     cluster.Incarnation // its complete copy, or 0
+	Node      cluster.NodeID
+	Version   uint64 // of the cluster state on which it acts
+	Busy      bool   // it is starting, stopping or rebuilding Postgres
+	Recloning bool   // which discards its copy
+	Postgres  cluster.Postgres
+	Copy      cluster.Incarnation // its complete copy, or 0
 }
 
 // Begin records that this process has drained the proxies and committed BeginRollback.
@@ -80,7 +83,7 @@ func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (ste
 	switch {
 	case stopping:
 		if t.stop.since == 0 {
-			t.stop = stopProgress{since: b.Since, began: f.Now, primaryAt: f.Now}
+			t.stop = stopProgress{since: b.Since, began: f.Now, primaryAt: f.Now, confirmedAt: f.Now}
 		}
 		steps = append(steps, t.advanceStopping(r, f)...)
 	case b.Phase == cluster.RollbackStarting && f.Open && f.Self == r.Primary.Node:
@@ -119,15 +122,17 @@ func (t *RollbackTracker) advanceOnPrimary(r *cluster.ClusterState, f RollbackFa
 	end := cluster.Point{Timeline: TimelineOf(pg), End: pg.End}
 	archived := stopped && (p.archived.Same(end) || t.Mutation.Is(cluster.GivesUpUnarchived))
 	lost, unconfirmed := t.checkCopies(*r, f)
-	waited := f.Now.Sub(p.began)
+	if unconfirmed == "" {
+		p.confirmedAt = f.Now
+	}
 	switch {
 	case lost != "":
 		abandonRollback(r, fmt.Sprintf("%s no longer has its restored copy", lost))
 	case archived && unconfirmed == "":
 		commitRollback(r, p.archived, f.Now, t.Mutation)
-	case unconfirmed != "" && waited > t.Silence:
+	case f.Now.Sub(p.confirmedAt) > t.Silence:
 		abandonRollback(r, fmt.Sprintf("%s became unreachable", unconfirmed))
-	case waited > t.Overdue:
+	case f.Now.Sub(p.began) > t.Overdue:
 		abandonRollback(r, "the primary did not stop in time")
 	case stopped && !p.archiving:
 		p.archiving = true
@@ -145,7 +150,7 @@ func (t *RollbackTracker) checkCopies(r cluster.ClusterState, f RollbackFacts) (
 	for _, restored := range r.Rollback.Copies {
 		switch m, _ := f.member(restored.Node); {
 		case !NeedsCopy(r, restored.Node):
-		case m.Version < r.Rollback.Since || m.Busy:
+		case m.Version < r.Rollback.Since || m.Recloning:
 			unconfirmed = restored.Node
 		case m.Copy != restored.Incarnation:
 			lost = restored.Node

@@ -215,7 +215,7 @@ func (n *node) driveRollback() {
 	f := change.RollbackFacts{Self: n.id, Now: n.w.wall(), Open: n.st.View().Open}
 	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
 		if v := o.st.View(); v.Known && !o.starting && admitEachOther(n, o) {
-			m := change.RollbackMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Postgres: o.look()}
+			m := change.RollbackMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Recloning: v.Recloning, Postgres: o.look()}
 			if !o.withdrawn {
 				m.Copy = o.restoredCopy().Incarnation
 			}

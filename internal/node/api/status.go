@@ -46,6 +46,7 @@ type Local struct {
 	Replay       *observed.Replay     `json:"replay,omitempty"`    // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
+	Recloning         bool   `json:"recloning,omitempty"`          // it is replacing its data directory
 	Unpolled          bool   `json:"unpolled,omitempty"`           // the agent has yet to look at Postgres and its data directory
 	Flushing          bool   `json:"flushing,omitempty"`           // it writes its pages before a major upgrade
 	CommitsBlocked    bool   `json:"commits_blocked,omitempty"`    // and have been for some time

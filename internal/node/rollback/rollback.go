@@ -117,7 +117,7 @@ func (rn *Runner) facts(ctx context.Context) change.RollbackFacts {
 }
 
 func memberOf(l *api.Local) change.RollbackMember {
-	m := change.RollbackMember{Node: l.Node, Version: l.ClusterState.Version, Busy: l.Busy, Postgres: l.Postgres}
+	m := change.RollbackMember{Node: l.Node, Version: l.ClusterState.Version, Busy: l.Busy, Recloning: l.Recloning, Postgres: l.Postgres}
 	if l.Restored != nil {
 		m.Copy = l.Restored.Incarnation
 	}

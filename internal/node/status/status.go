@@ -72,7 +72,7 @@ func (r *Reporter) Local() api.Local {
 	if !v.Known {
 		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
-	l.AwaitsRaft, l.Busy, l.Unpolled = !r.store.Votes(), v.Busy, v.Unpolled
+	l.AwaitsRaft, l.Busy, l.Recloning, l.Unpolled = !r.store.Votes(), v.Busy, v.Recloning, v.Unpolled
 	l.Flushing, l.Restored = r.sources.Flushing(), r.sources.Restored()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
