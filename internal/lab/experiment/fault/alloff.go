@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -80,31 +79,6 @@ func strikeAll(ctx context.Context, t *trial) error {
 	}
 	t.lost = stalest
 	return t.writeOn(ctx)
-}
-
-// cutAll cuts the power of all hosts at the same time.
-func cutAll(ctx context.Context, all []place.Host) (began, confirmed time.Time, err error) {
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, h := range all {
-		wg.Go(func() {
-			b, c, e := cutPower(ctx, h)
-			mu.Lock()
-			defer mu.Unlock()
-			if e != nil {
-				err = e
-				return
-			}
-			if began.IsZero() || b.Before(began) {
-				began = b
-			}
-			if c.After(confirmed) {
-				confirmed = c
-			}
-		})
-	}
-	wg.Wait()
-	return began, confirmed, err
 }
 
 // returning is the order in which hosts get their power back: drawn by the seed,

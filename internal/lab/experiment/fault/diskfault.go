@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
@@ -50,11 +49,6 @@ func diskHang() drill {
 		},
 		mend: rejoin,
 	}
-}
-
-// held is one group of a fault that lasts for a set time.
-func held(spec config.Experiment, _ setup.Kind) []experiment.Params {
-	return []experiment.Params{{"hold_s": spec.Hold}}
 }
 
 // diskFault changes the primary's disk for hold_s and changes it back.

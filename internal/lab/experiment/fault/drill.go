@@ -64,12 +64,6 @@ type drill struct {
 	mend func(ctx context.Context, t *trial) (reading, error)
 }
 
-// reading is what is read a second time.
-type reading struct {
-	again bool
-	on    place.Host // the primary if nil
-}
-
 func (d drill) Name() string { return d.name }
 
 func (d drill) About() string { return d.about }

@@ -2,10 +2,8 @@ package fault
 
 import (
 	"context"
-	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
@@ -51,22 +49,4 @@ func operatorPowerOff() drill {
 	d.takes = func(experiment.Params) float64 { return toleration }
 	d.fault = func(experiment.Params) setup.Fault { return setup.OperatorPower }
 	return d
-}
-
-// listing is one group for a setup that names the fault explicitly.
-func listing(f setup.Fault) func(config.Experiment, setup.Kind) []experiment.Params {
-	return func(spec config.Experiment, on setup.Kind) []experiment.Params {
-		if !slices.Contains(on.Faults, f) {
-			return nil
-		}
-		return once(spec, on)
-	}
-}
-
-// stage lets the setup move its primary to where the fault can be injected.
-func (t *trial) stage(ctx context.Context) error {
-	if s, ok := t.cluster.(setup.Stager); ok {
-		return s.Stage(ctx, t.fault())
-	}
-	return nil
 }

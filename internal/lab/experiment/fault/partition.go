@@ -2,7 +2,6 @@ package fault
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -121,19 +120,4 @@ func (t *trial) partitionPeers() ([]place.Host, error) {
 		others = append(others, t.env.Client)
 	}
 	return others, nil
-}
-
-func cutWays(ctx context.Context, ways any, primary, other place.Host) error {
-	p, ok := primary.(place.Partitioner)
-	o, ok2 := other.(place.Partitioner)
-	if !ok || !ok2 {
-		return errors.New("this place cannot partition hosts")
-	}
-	switch ways {
-	case fromPrimary:
-		return p.Cut(ctx, other)
-	case toPrimary:
-		return o.Cut(ctx, primary)
-	}
-	return errors.Join(p.Cut(ctx, other), o.Cut(ctx, primary))
 }

@@ -2,14 +2,11 @@ package fault
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
-	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
@@ -75,39 +72,4 @@ func (t *trial) primaryOff(ctx context.Context, then func(place.Host) error) err
 		return err
 	}
 	return t.writeOn(ctx)
-}
-
-// cutOff makes standbys lag: for as long as lag nothing reaches them from the
-// primary, or it from them. began is zero when there is no lag.
-func (t *trial) cutOff(ctx context.Context, lag time.Duration, primary place.Host, standbys ...place.Host) (began time.Time, err error) {
-	if lag == 0 {
-		return began, nil
-	}
-	began = time.Now()
-	t.load.Collector.Mark(history.MarkFault)
-	for _, s := range standbys {
-		if err := eachWay(primary, s, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
-			return began, fmt.Errorf("partition %s: %w", s.Name(), err)
-		}
-	}
-	return began, t.load.Run(ctx, lag-time.Since(began))
-}
-
-// healAll undoes every cut between a host and others.
-func healAll(ctx context.Context, h place.Host, others ...place.Host) error {
-	for _, o := range others {
-		if err := eachWay(h, o, func(p place.Partitioner, to place.Host) error { return p.Heal(ctx, to) }); err != nil {
-			return fmt.Errorf("heal the partition of %s: %w", o.Name(), err)
-		}
-	}
-	return nil
-}
-
-func eachWay(a, b place.Host, do func(place.Partitioner, place.Host) error) error {
-	pa, ok := a.(place.Partitioner)
-	pb, ok2 := b.(place.Partitioner)
-	if !ok || !ok2 {
-		return errors.New("this place cannot partition hosts")
-	}
-	return errors.Join(do(pa, b), do(pb, a))
 }

@@ -38,9 +38,6 @@ func restart() drill {
 	}
 }
 
-// once is one group without params of its own.
-func once(config.Experiment, setup.Kind) []experiment.Params { return []experiment.Params{{}} }
-
 // operated is once, except for a failover manager that offers no restart.
 func operated(_ config.Experiment, on setup.Kind) []experiment.Params {
 	if on.Heals > 0 && !setup.Implements[setup.Restarter](on) {

@@ -3,10 +3,8 @@ package fault
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -26,17 +24,6 @@ func siteLoss() drill {
 		fault: func(experiment.Params) setup.Fault { return setup.SiteLost }, power: true, silent: true,
 		strike: loseSite,
 	}
-}
-
-// archiveGroups is one group with the setup's upload interval, or none if it has no archive.
-func archiveGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
-	switch {
-	case on.NewArchiving == nil:
-		return nil
-	case on.BackupTool:
-		return []experiment.Params{{"interval_ms": 1000 * spec.ArchiveTimeout}}
-	}
-	return []experiment.Params{{"interval_ms": int(on.ArchiveInterval.Milliseconds())}}
 }
 
 func loseSite(ctx context.Context, t *trial) error {
@@ -78,11 +65,4 @@ func loseSite(ctx context.Context, t *trial) error {
 		return err
 	}
 	return t.writeOn(ctx)
-}
-
-// randomPhase continues the load for a random part of the upload interval. The load starts
-// right after an upload, so a fixed delay would always hit the same point of the cycle.
-func (t *trial) randomPhase(ctx context.Context) error {
-	phase := rand.New(rand.NewPCG(t.env.Seed, uint64(len(t.strikes)-1))).Float64()
-	return t.load.Run(ctx, experiment.Seconds(phase*t.num("interval_ms")/1000))
 }

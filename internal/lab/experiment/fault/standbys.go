@@ -2,6 +2,7 @@ package fault
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -70,12 +71,6 @@ func standbyPowerOff() drill {
 	}
 }
 
-// readReturned has the standby read that was away: that it streams again says
-// nothing of what it holds.
-func readReturned(_ context.Context, t *trial) (reading, error) {
-	return reading{again: t.lost != nil, on: t.lost}, nil
-}
-
 // standbysOff cuts the power of the first n standbys, leaves it off for hold
 // after the last one's, and brings them back. The last loss is the fault.
 func (t *trial) standbysOff(ctx context.Context, n int, hold time.Duration) error {
@@ -134,4 +129,49 @@ func counted(standbys int) string {
 		return "one standby"
 	}
 	return fmt.Sprintf("%d standbys", standbys)
+}
+
+// standbysKilled keeps the servers of the first n standbys dead for hold, whoever
+// starts them again.
+func (t *trial) standbysKilled(ctx context.Context, n int, hold time.Duration) (err error) {
+	fencer, err := experiment.As[setup.Fencer](t.env)
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	var releases []func() error
+	end := func() error {
+		var errs []error
+		for _, release := range releases {
+			errs = append(errs, release())
+		}
+		releases = nil
+		return errors.Join(errs...)
+	}
+	defer func() { err = errors.Join(err, end()) }()
+	away := t.cluster.Standbys()[:n]
+	for _, h := range away {
+		release, err := fencer.KeepDown(ctx, h)
+		if err != nil {
+			return err
+		}
+		releases = append(releases, release)
+	}
+	t.struck(began, time.Now())
+	if err := t.looking(ctx, hold, false); err != nil {
+		return err
+	}
+	if err := end(); err != nil {
+		return err
+	}
+	t.now().until = time.Now()
+	t.span(fmt.Sprintf("Postgres is kept down on %s", counted(n)), began, t.now().until)
+	if err := t.settle(ctx); err != nil {
+		return err
+	}
+	if err := t.writeOn(ctx); err != nil || t.gone() {
+		return err
+	}
+	t.lost = away[n-1]
+	return t.bring(ctx, "the standbys rejoin", t.cluster.Rejoin)
 }

@@ -12,40 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// judge turns the evidence of a trial into a cell.
-func (t *trial) judge() (*result.Cell, error) {
-	cell := t.known()
-	if err := experiment.JudgeCell(t.env.Dir, cell, t.load.Beside()); err != nil {
-		return nil, err
-	}
-	if cell.Recovery = t.recovery(); cell.Recovery != "" {
-		cell.RecoveryMode = t.recoveryMode()
-	}
-	if err := t.measure(cell); err != nil {
-		return nil, err
-	}
-	if s := t.load.Stalled; s > 0 {
-		withoutTimes(cell, s)
-	}
-	if cell.Verdict == result.Held && experiment.InVain(cell.Metrics) {
-		cell.Verdict, cell.Why = result.Unknown, "No fault took effect, so nothing was tested."
-	}
-	return cell, nil
-}
-
-// known is what the trial's cell says before it is judged.
-func (t *trial) known() *result.Cell {
-	fault := t.fault()
-	b := t.env.System.Promise(fault)
-	cell := &result.Cell{
-		Fault: fault.Kind(), Promise: &result.Promise{Lose: b.Lose, Ms: b.Ms}, Silent: t.drill.silent, History: experiment.HistoryFile(t.env.Key),
-	}
-	if t.drill.power {
-		cell.Evidence = t.env.Facts.Evidence
-	}
-	return cell
-}
-
 // withoutTimes takes the times out of a cell during which the lab itself stood
 // still: what was lost holds all the same.
 func withoutTimes(cell *result.Cell, stalled time.Duration) {
@@ -114,62 +80,6 @@ func (t *trial) measure(cell *result.Cell) error {
 		t.load.Reads(cell.Metrics)
 	}
 	return nil
-}
-
-// boundPromotions corrects promotions that the lab saw late, because a provider's
-// power-off call can return long after the failover. With the old primary off, only
-// the new one can have acknowledged the first write.
-func boundPromotions(cell *result.Cell) {
-	if cell.Fault != setup.HostPower.Kind() && cell.Fault != setup.HostLost.Kind() {
-		return
-	}
-	for i, e := range cell.Events {
-		ack := slices.IndexFunc(cell.Events, func(a result.Event) bool { return a.Kind == result.EventFirstAck && a.Fault == e.Fault })
-		if e.Kind != result.EventPromoted || ack < 0 || e.AtMs <= cell.Events[ack].AtMs {
-			continue
-		}
-		cell.Events[i].AtMs = cell.Events[ack].AtMs
-		if e.Fault == 0 {
-			cell.Metrics["promoted_ms"] = cell.Events[ack].AtMs
-		}
-	}
-}
-
-func (t *trial) timeline(cell *result.Cell, seen []watched) {
-	zero := t.strikes[0].began
-	for _, s := range t.spans {
-		e := result.Event{What: s.what, Kind: s.kind}
-		switch {
-		case s.kind == result.EventFirstAck && s.strike == 1:
-			v, ok := cell.Metrics["first_ack_ms"]
-			if !ok {
-				continue
-			}
-			e.AtMs = v
-		case s.kind == result.EventFirstAck:
-			at := seen[s.strike-1].firstAck
-			if at < 0 {
-				continue
-			}
-			e.AtMs = experiment.Millis(at - t.load.Collector.Since(zero))
-		default:
-			if s.from.Equal(t.strikes[s.strike-1].began) {
-				e.Kind = result.EventFault
-			}
-			e.AtMs = experiment.Millis(s.from.Sub(zero))
-			if !s.until.IsZero() {
-				e.UntilMs = experiment.Millis(s.until.Sub(zero))
-			}
-		}
-		if s.strike > 1 {
-			e.Fault = s.strike
-			e.What += fmt.Sprintf(" (fault %d)", s.strike)
-		}
-		cell.Events = append(cell.Events, e)
-	}
-	if again, ended := cell.Metrics["again_ms"]; ended && cell.LateOutage() {
-		cell.Events = append(cell.Events, result.Event{AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, Kind: result.EventOutage, What: "no write is acknowledged"})
-	}
 }
 
 // recoveryMode says who restored service after the first fault.

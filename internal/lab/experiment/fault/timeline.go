@@ -1,0 +1,102 @@
+package fault
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/lab/experiment"
+	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/lab/setup"
+)
+
+// span is what happened, for the timeline; until is zero for a moment.
+type span struct {
+	what        string
+	from, until time.Time
+	kind        result.EventKind // EventFirstAck takes its time from the history
+	strike      int
+}
+
+// span adds to the timeline what did happen.
+func (t *trial) span(what string, from, until time.Time) {
+	if !from.IsZero() {
+		t.spans = append(t.spans, span{what: what, from: from, until: until, strike: len(t.strikes)})
+	}
+}
+
+// promoted adds a promotion to the timeline, unless at is zero.
+func (t *trial) promoted(at time.Time) {
+	if !at.IsZero() {
+		t.spans = append(t.spans, span{what: "a standby was promoted", kind: result.EventPromoted, from: at, strike: len(t.strikes)})
+	}
+}
+
+// record adds a recovery's events to the timeline, and its metrics if it follows the first fault.
+func (t *trial) record(rec setup.Recovery) {
+	for _, e := range rec.Events {
+		if !e.At.IsZero() {
+			t.spans = append(t.spans, span{what: e.What, kind: e.Kind, from: e.At, until: e.Until, strike: len(t.strikes)})
+		}
+	}
+	if len(t.strikes) == 1 {
+		maps.Copy(t.extra, rec.Metrics)
+	}
+}
+
+func (t *trial) timeline(cell *result.Cell, seen []watched) {
+	zero := t.strikes[0].began
+	for _, s := range t.spans {
+		e := result.Event{What: s.what, Kind: s.kind}
+		switch {
+		case s.kind == result.EventFirstAck && s.strike == 1:
+			v, ok := cell.Metrics["first_ack_ms"]
+			if !ok {
+				continue
+			}
+			e.AtMs = v
+		case s.kind == result.EventFirstAck:
+			at := seen[s.strike-1].firstAck
+			if at < 0 {
+				continue
+			}
+			e.AtMs = experiment.Millis(at - t.load.Collector.Since(zero))
+		default:
+			if s.from.Equal(t.strikes[s.strike-1].began) {
+				e.Kind = result.EventFault
+			}
+			e.AtMs = experiment.Millis(s.from.Sub(zero))
+			if !s.until.IsZero() {
+				e.UntilMs = experiment.Millis(s.until.Sub(zero))
+			}
+		}
+		if s.strike > 1 {
+			e.Fault = s.strike
+			e.What += fmt.Sprintf(" (fault %d)", s.strike)
+		}
+		cell.Events = append(cell.Events, e)
+	}
+	if again, ended := cell.Metrics["again_ms"]; ended && cell.LateOutage() {
+		cell.Events = append(cell.Events, result.Event{AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, Kind: result.EventOutage, What: "no write is acknowledged"})
+	}
+}
+
+// boundPromotions corrects promotions that the lab saw late, because a provider's
+// power-off call can return long after the failover. With the old primary off, only
+// the new one can have acknowledged the first write.
+func boundPromotions(cell *result.Cell) {
+	if cell.Fault != setup.HostPower.Kind() && cell.Fault != setup.HostLost.Kind() {
+		return
+	}
+	for i, e := range cell.Events {
+		ack := slices.IndexFunc(cell.Events, func(a result.Event) bool { return a.Kind == result.EventFirstAck && a.Fault == e.Fault })
+		if e.Kind != result.EventPromoted || ack < 0 || e.AtMs <= cell.Events[ack].AtMs {
+			continue
+		}
+		cell.Events[i].AtMs = cell.Events[ack].AtMs
+		if e.Fault == 0 {
+			cell.Metrics["promoted_ms"] = cell.Events[ack].AtMs
+		}
+	}
+}
