@@ -16,24 +16,24 @@ import (
 // ended (before from: nothing lasts).
 type window struct{ from, until time.Duration }
 
-// watched is what the drivers saw of one window.
-type watched struct {
+// windowAcks is what the drivers saw of one window.
+type windowAcks struct {
 	firstAck        time.Duration // of the outside driver: of a write sent from from on, -1 for none before the next window
 	outside, beside int           // acks within the window of writes sent in it
 }
 
-// watch reads a history for what happened in each of the windows, which are in order.
-func watch(dir, historyFile string, windows []window) ([]watched, error) {
+// countAcksInFile reads a history for what happened in each of the windows, which are in order.
+func countAcksInFile(dir, historyFile string, windows []window) ([]windowAcks, error) {
 	h, err := history.Open(filepath.Join(dir, historyFile))
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", historyFile, err)
 	}
 	defer func() { _ = h.Close() }()
-	return look(h, windows)
+	return countAcks(h, windows)
 }
 
-func look(h check.Events, windows []window) ([]watched, error) {
-	seen := make([]watched, len(windows))
+func countAcks(h check.Events, windows []window) ([]windowAcks, error) {
+	seen := make([]windowAcks, len(windows))
 	for i := range seen {
 		seen[i].firstAck = -1
 	}
@@ -52,14 +52,14 @@ func look(h check.Events, windows []window) ([]watched, error) {
 			at := sent[e.ID]
 			delete(sent, e.ID)
 			if e.Outcome == history.Acked {
-				note(seen, windows, at, &e)
+				countAck(seen, windows, at, &e)
 			}
 		}
 	}
 }
 
-// note books one ack of a write that was sent at sent.
-func note(seen []watched, windows []window, sent time.Duration, e *history.Event) {
+// countAck books one ack of a write that was sent at sent.
+func countAck(seen []windowAcks, windows []window, sent time.Duration, e *history.Event) {
 	for i := len(windows) - 1; i >= 0; i-- {
 		w := windows[i]
 		if sent < w.from {

@@ -16,9 +16,9 @@ const (
 	stalestFirst = "stalest-first"
 	seeded       = "seeded"
 
-	// staleFor is how long the stalest standby hears nothing before the power
+	// stalestLag is how long the stalest standby hears nothing before the power
 	// of all is cut.
-	staleFor = time.Second
+	stalestLag = time.Second
 )
 
 // allOff cuts the power of every host of the setup at once.
@@ -36,13 +36,13 @@ func allOff() drill {
 			}
 			return gs
 		},
-		takes: func(p experiment.Params) float64 { return staleFor.Seconds() + 3 },
-		fault: func(experiment.Params) setup.Fault { return setup.AllPower }, power: true, silent: true,
-		strike: strikeAll, mend: readReturned,
+		faultSeconds: func(p experiment.Params) float64 { return stalestLag.Seconds() + 3 },
+		fault:        func(experiment.Params) setup.Fault { return setup.AllPower }, power: true, silent: true,
+		inject: injectAllOff, rejoin: rereadFailedHost,
 	}
 }
 
-func strikeAll(ctx context.Context, t *trial) error {
+func injectAllOff(ctx context.Context, t *trial) error {
 	o, err := experiment.As[setup.ColdStarter](t.env)
 	if err != nil {
 		return err
@@ -54,36 +54,36 @@ func strikeAll(ctx context.Context, t *trial) error {
 		stalest = standbys[n-1]
 	}
 	if len(standbys) > 1 { // a single one that hears nothing would only hold the writes up
-		if staleBegan, err = t.cutOff(ctx, staleFor, primary, stalest); err != nil {
+		if staleBegan, err = t.lagStandbys(ctx, stalestLag, primary, stalest); err != nil {
 			return err
 		}
 	}
 	all := append([]place.Host{primary}, standbys...)
-	began, confirmed, err := cutAll(ctx, all)
+	began, confirmed, err := cutPowerOfAll(ctx, all)
 	if err != nil {
 		return err
 	}
-	t.struck(began, confirmed)
-	t.span("one standby partitioned from the primary", staleBegan, began)
-	t.span("power cut on all hosts", began, confirmed)
+	t.markInjected(began, confirmed)
+	t.addEvent("one standby partitioned from the primary", staleBegan, began)
+	t.addEvent("power cut on all hosts", began, confirmed)
 	if !staleBegan.IsZero() {
-		if err := healAll(ctx, primary, stalest); err != nil {
+		if err := healPartitions(ctx, primary, stalest); err != nil {
 			return err
 		}
 	}
-	order := returning(t.env.Params["order"], t.env.Seed+uint64(len(t.strikes)), all, stalest)
+	order := powerOnOrder(t.env.Params["order"], t.env.Seed+uint64(len(t.injections)), all, stalest)
 	t.env.Trace("hosts restart in the order %s", hostNames(order))
-	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
+	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
 	if err != nil {
 		return err
 	}
-	t.lost = stalest
-	return t.writeOn(ctx)
+	t.failedHost = stalest
+	return t.awaitWrites(ctx)
 }
 
-// returning is the order in which hosts get their power back: drawn by the seed,
+// powerOnOrder is the order in which hosts get their power back: drawn by the seed,
 // and with the stalest one before all others where that is asked for.
-func returning(order any, seed uint64, all []place.Host, stalest place.Host) []place.Host {
+func powerOnOrder(order any, seed uint64, all []place.Host, stalest place.Host) []place.Host {
 	var out, rest []place.Host
 	for _, h := range all {
 		if order == stalestFirst && h == stalest {

@@ -29,12 +29,12 @@ func bucketOutage() drill {
 			}
 			return groups
 		},
-		takes: func(p experiment.Params) float64 {
+		faultSeconds: func(p experiment.Params) float64 {
 			hold, _ := result.Number(p["hold_s"])
 			return experiment.ArchiveDeploySeconds + hold
 		},
 		fault: func(experiment.Params) setup.Fault { return setup.BucketOutage }, archive: true, silent: true,
-		strike: interruptBucket, mend: restoreAfterOutage,
+		inject: injectBucketOutage, rejoin: restoreAfterOutage,
 	}
 }
 
@@ -68,7 +68,7 @@ func (m *lagMeter) poll(ctx context.Context, a setup.Archiving) (archived setup.
 	return archived, err
 }
 
-func interruptBucket(ctx context.Context, t *trial) error {
+func injectBucketOutage(ctx context.Context, t *trial) error {
 	a, err := experiment.As[setup.Archiving](t.env)
 	if err != nil {
 		return err
@@ -78,13 +78,13 @@ func interruptBucket(ctx context.Context, t *trial) error {
 	}
 	began := time.Now()
 	for _, h := range t.env.Hosts() {
-		if err := eachWay(a.ArchiveEnv().Bucket, h, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+		if err := inBothDirections(a.ArchiveEnv().Bucket, h, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
 			return err
 		}
 	}
-	t.struck(began, time.Now())
+	t.markInjected(began, time.Now())
 	var lag lagMeter
-	for end := began.Add(experiment.Seconds(t.num("hold_s"))); time.Now().Before(end); {
+	for end := began.Add(experiment.Seconds(t.param("hold_s"))); time.Now().Before(end); {
 		if _, err := lag.poll(ctx, a); err != nil {
 			return err
 		}
@@ -92,21 +92,21 @@ func interruptBucket(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	if err := healAll(ctx, a.ArchiveEnv().Bucket, t.env.Hosts()...); err != nil {
+	if err := healPartitions(ctx, a.ArchiveEnv().Bucket, t.env.Hosts()...); err != nil {
 		return err
 	}
-	t.now().until = time.Now()
-	t.span("the bucket is unreachable", began, t.now().until)
+	t.current().until = time.Now()
+	t.addEvent("the bucket is unreachable", began, t.current().until)
 	if err := awaitCatchUp(ctx, t, a, &lag); err != nil {
 		return err
 	}
-	t.extra["lag_max_ms"] = experiment.Millis(lag.max)
-	return t.writeOn(ctx)
+	t.metrics["lag_max_ms"] = experiment.Millis(lag.max)
+	return t.awaitWrites(ctx)
 }
 
 // awaitCatchUp waits until the archive has the WAL of the outage. A timeout is a result.
 func awaitCatchUp(ctx context.Context, t *trial, a setup.Archiving, lag *lagMeter) error {
-	healed := t.now().until
+	healed := t.current().until
 	want, err := a.RequestArchive(ctx)
 	if err != nil {
 		return err
@@ -115,30 +115,30 @@ func awaitCatchUp(ctx context.Context, t *trial, a setup.Archiving, lag *lagMete
 		if archived, err := lag.poll(ctx, a); err != nil {
 			return err
 		} else if archived >= want {
-			t.extra["catch_up_ms"] = experiment.Millis(time.Since(healed))
-			t.span("the archive catches up", healed, time.Now())
+			t.metrics["catch_up_ms"] = experiment.Millis(time.Since(healed))
+			t.addEvent("the archive catches up", healed, time.Now())
 			return nil
 		}
 		if err := t.load.Run(ctx, lagPoll); err != nil {
 			return err
 		}
 	}
-	t.extra["not_caught_up"] = 1
+	t.metrics["not_caught_up"] = 1
 	return nil
 }
 
 // restoreAfterOutage makes the second read use a restored server, so that a gap in the archive counts as loss.
-func restoreAfterOutage(ctx context.Context, t *trial) (reading, error) {
+func restoreAfterOutage(ctx context.Context, t *trial) (secondRead, error) {
 	a, err := experiment.As[setup.Archiving](t.env)
-	if err == nil && t.extra["not_caught_up"] == 0 {
+	if err == nil && t.metrics["not_caught_up"] == 0 {
 		err = setup.AwaitArchive(ctx, a)
 	}
 	if err != nil {
-		return reading{}, err
+		return secondRead{}, err
 	}
 	if _, err = a.Restore(ctx); errors.Is(err, setup.ErrDataUnreadable) || errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil {
 		t.env.Trace("%v", err)
 		err = nil // the read reports it
 	}
-	return reading{again: true}, err
+	return secondRead{enabled: true}, err
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// cutOffFor is how long the standbys hear nothing at the end of a storm: what is
+// stormLag is how long the standbys hear nothing at the end of a storm: what is
 // cancelled then is on the primary alone, whose power goes next.
-const cutOffFor = time.Second
+const stormLag = time.Second
 
 // cancelStorm cancels commits that wait for their standbys. Postgres then says
 // that the transaction is committed, with a warning: what is counted as
@@ -26,15 +26,15 @@ func cancelStorm() drill {
 			if on.Standbys == 0 {
 				return nil
 			}
-			return held(spec, on)
+			return holdGroup(spec, on)
 		},
-		takes: func(p experiment.Params) float64 { return lasting(p) + cutOffFor.Seconds() },
-		fault: func(experiment.Params) setup.Fault { return setup.CancelStorm }, power: true, silent: true,
-		strike: strikeStorm, mend: rejoin,
+		faultSeconds: func(p experiment.Params) float64 { return holdSeconds(p) + stormLag.Seconds() },
+		fault:        func(experiment.Params) setup.Fault { return setup.CancelStorm }, power: true, silent: true,
+		inject: injectCancelStorm, rejoin: rejoinFormerPrimary,
 	}
 }
 
-func strikeStorm(ctx context.Context, t *trial) error {
+func injectCancelStorm(ctx context.Context, t *trial) error {
 	primary, standbys := t.cluster.Primary(), t.cluster.Standbys()
 	c, err := experiment.As[setup.Canceller](t.env)
 	if err != nil {
@@ -45,27 +45,27 @@ func strikeStorm(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	err = t.load.Run(ctx, experiment.Seconds(t.num("hold_s")))
+	err = t.load.Run(ctx, experiment.Seconds(t.param("hold_s")))
 	if err == nil {
-		_, err = t.cutOff(ctx, cutOffFor, primary, standbys...)
+		_, err = t.lagStandbys(ctx, stormLag, primary, standbys...)
 	}
 	n, stormErr := storm()
 	if err := errors.Join(err, stormErr); err != nil {
 		return err
 	}
-	t.span("cancelling synchronous replication waits", began, time.Now())
-	t.extra["cancelled"] = float64(n)
+	t.addEvent("cancelling synchronous replication waits", began, time.Now())
+	t.metrics["cancelled"] = float64(n)
 	cut, confirmed, err := cutPower(ctx, primary)
 	if err != nil {
 		return err
 	}
-	t.struck(cut, confirmed)
-	t.span("power cut on the primary", cut, confirmed)
-	if err := healAll(ctx, primary, standbys...); err != nil {
+	t.markInjected(cut, confirmed)
+	t.addEvent("power cut on the primary", cut, confirmed)
+	if err := healPartitions(ctx, primary, standbys...); err != nil {
 		return err
 	}
-	if err := t.recover(ctx, t.cluster.Recover); err != nil {
+	if err := t.restoreService(ctx, t.cluster.Recover); err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }

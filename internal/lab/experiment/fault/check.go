@@ -13,48 +13,48 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// readPatience is how long setup.ErrTransient may keep the survivors from being read.
-const readPatience = 30 * time.Second
+// transientReadTimeout is how long setup.ErrTransient may keep the survivors from being read.
+const transientReadTimeout = 30 * time.Second
 
-// survivors ends the load and reads what is there, before and after the setup
+// readSurvivors ends the load and reads what is there, before and after the setup
 // is at full strength again.
-func (t *trial) survivors(ctx context.Context) error {
-	t.found.WindowMs = min(sustainedWindow, experiment.Seconds(t.num("after_s"))).Milliseconds()
+func (t *trial) readSurvivors(ctx context.Context) error {
+	t.survivors.WindowMs = min(sustainedWindow, experiment.Seconds(t.param("after_s"))).Milliseconds()
 	if err := t.load.Stop(ctx); err != nil {
 		return err
 	}
-	if t.noStart == nil {
-		if err := t.read(ctx, nil, check.FirstScan, check.FirstIndex); err != nil {
+	if t.recoveryErr == nil {
+		if err := t.readIDs(ctx, nil, check.FirstScan, check.FirstIndex); err != nil {
 			return err
 		}
 	} else {
-		t.found.Why = t.noStart.Error()
-		t.found.Add(check.FirstScan, nil)
-		t.found.Add(check.FirstIndex, nil)
+		t.survivors.Why = t.recoveryErr.Error()
+		t.survivors.Add(check.FirstScan, nil)
+		t.survivors.Add(check.FirstIndex, nil)
 	}
 	// What is on disk now stands, whatever the mending comes to.
-	if err := t.keep(); err != nil || t.found.Why != "" {
+	if err := t.saveSurvivors(); err != nil || t.survivors.Why != "" {
 		return err
 	}
-	r, err := t.mend(ctx)
-	if err != nil || !r.again {
+	r, err := t.rejoin(ctx)
+	if err != nil || !r.enabled {
 		return err
 	}
-	if t.notWhole != nil {
-		r.on = nil // who did not come back cannot be read
+	if t.rejoinErr != nil {
+		r.host = nil // who did not come back cannot be read
 	}
-	if err := t.read(ctx, r.on, check.SecondScan, check.SecondIndex); err != nil {
+	if err := t.readIDs(ctx, r.host, check.SecondScan, check.SecondIndex); err != nil {
 		return err
 	}
-	return t.keep()
+	return t.saveSurvivors()
 }
 
-// read reads the ids by scan and by index. A server that cannot give them out
+// readIDs reads the ids by scan and by index. A server that cannot give them out
 // has none, and neither has a setup of which no server takes writes any more; a
 // connection that the lab itself cannot make is the lab's failure.
-func (t *trial) read(ctx context.Context, on place.Host, scan, index check.Source) error {
+func (t *trial) readIDs(ctx context.Context, on place.Host, scan, index check.Source) error {
 	by, err := t.readOnce(ctx, on)
-	for began := time.Now(); errors.Is(err, setup.ErrTransient) && time.Since(began) < t.env.Timeout(readPatience); {
+	for began := time.Now(); errors.Is(err, setup.ErrTransient) && time.Since(began) < t.env.Timeout(transientReadTimeout); {
 		t.env.Trace("the survivors cannot be read yet: %v", err)
 		select {
 		case <-ctx.Done():
@@ -65,19 +65,19 @@ func (t *trial) read(ctx context.Context, on place.Host, scan, index check.Sourc
 	}
 	switch {
 	case errors.Is(err, setup.ErrTransient), errors.Is(err, setup.ErrDataUnreadable):
-		t.found.Why = "the survivors cannot be read: " + err.Error()
-		t.stayAway(err)
+		t.survivors.Why = "the survivors cannot be read: " + err.Error()
+		t.markUnrecovered(err)
 	case errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil:
-		t.found.Why = err.Error()
-		t.stayAway(err)
+		t.survivors.Why = err.Error()
+		t.markUnrecovered(err)
 	case err != nil:
 		return fmt.Errorf("read the survivors: %w", err)
 	}
 	if t.env.Kind.Reads(setup.BySequence) {
-		t.found.Add(scan, by[setup.BySequence])
+		t.survivors.Add(scan, by[setup.BySequence])
 	}
 	if t.env.Kind.Reads(setup.ByIndex) {
-		t.found.Add(index, by[setup.ByIndex])
+		t.survivors.Add(index, by[setup.ByIndex])
 	}
 	return nil
 }
@@ -95,17 +95,17 @@ func (t *trial) readOnce(ctx context.Context, on place.Host) (by map[setup.Scan]
 	return by, o.SurvivorsOn(ctx, on, experiment.LedgerTable, sink)
 }
 
-func (t *trial) keep() error {
-	t.found.Cell, t.found.Beside = t.known(), t.load.Beside()
-	err := t.found.Write(t.env.Dir, experiment.HistoryFile(t.env.Key))
-	t.kept = t.kept || err == nil
+func (t *trial) saveSurvivors() error {
+	t.survivors.Cell, t.survivors.Beside = t.unjudgedCell(), t.load.Beside()
+	err := t.survivors.Write(t.env.Dir, experiment.HistoryFile(t.env.Key))
+	t.survivorsSaved = t.survivorsSaved || err == nil
 	return err
 }
 
 // outcome is the trial's cell. Where the lab failed or was interrupted there is none,
 // but for a loss that had been read before: that stands.
 func (t *trial) outcome(failed error) ([]result.Cell, error) {
-	if failed != nil && !t.kept {
+	if failed != nil && !t.survivorsSaved {
 		return nil, failed
 	}
 	cell, err := t.judge()
@@ -119,8 +119,8 @@ func (t *trial) outcome(failed error) ([]result.Cell, error) {
 		cell.Why += " Then the lab itself failed: " + failed.Error()
 	}
 	// Two primaries can leave a setup unable to fail over, as when Patroni's sync key names the loser.
-	splitBrain := t.drill.beside != nil && t.drill.beside(t.env.Params) && cell.Metrics["lost"] > 0
-	if failed != nil || t.noStart != nil || t.notWhole != nil || t.env.Kind.Control || t.drill.archive || splitBrain {
+	splitBrain := t.drill.secondDriver != nil && t.drill.secondDriver(t.env.Params) && cell.Metrics["lost"] > 0
+	if failed != nil || t.recoveryErr != nil || t.rejoinErr != nil || t.env.Kind.Control || t.drill.archive || splitBrain {
 		return []result.Cell{*cell}, experiment.ErrSpent
 	}
 	return []result.Cell{*cell}, nil
@@ -128,14 +128,14 @@ func (t *trial) outcome(failed error) ([]result.Cell, error) {
 
 // judge turns the evidence of a trial into a cell.
 func (t *trial) judge() (*result.Cell, error) {
-	cell := t.known()
+	cell := t.unjudgedCell()
 	if err := experiment.JudgeCell(t.env.Dir, cell, t.load.Beside()); err != nil {
 		return nil, err
 	}
-	if cell.Recovery = t.recovery(); cell.Recovery != "" {
+	if cell.Recovery = t.describeRecovery(); cell.Recovery != "" {
 		cell.RecoveryMode = t.recoveryMode()
 	}
-	if err := t.measure(cell); err != nil {
+	if err := t.addMetrics(cell); err != nil {
 		return nil, err
 	}
 	if s := t.load.Stalled; s > 0 {
@@ -147,8 +147,8 @@ func (t *trial) judge() (*result.Cell, error) {
 	return cell, nil
 }
 
-// known is what the trial's cell says before it is judged.
-func (t *trial) known() *result.Cell {
+// unjudgedCell is what the trial's cell says before it is judged.
+func (t *trial) unjudgedCell() *result.Cell {
 	fault := t.fault()
 	b := t.env.System.Promise(fault)
 	cell := &result.Cell{

@@ -16,10 +16,10 @@ func diskFull() drill {
 	return drill{
 		name: "disk-full", about: "fill the primary's disk temporarily",
 		keys: []string{"hold"}, requires: []place.Capability{place.CanControlDisk},
-		groups: held, takes: lasting,
+		groups: holdGroup, faultSeconds: holdSeconds,
 		fault: func(experiment.Params) setup.Fault { return setup.DiskFull },
-		strike: func(ctx context.Context, t *trial) error {
-			return t.diskFault(ctx, "the primary's disk is full", func(h place.Host) (map[string]string, error) {
+		inject: func(ctx context.Context, t *trial) error {
+			return t.injectDiskFault(ctx, "the primary's disk is full", func(h place.Host) (map[string]string, error) {
 				s, ok := h.(place.DiskStatser)
 				if !ok {
 					return nil, fmt.Errorf("the disk of %s does not report its usage", h.Name())
@@ -31,7 +31,7 @@ func diskFull() drill {
 				return map[string]string{"size": strconv.FormatFloat(max(stats["used_bytes"], 1), 'f', 0, 64)}, nil
 			}, map[string]string{"size": "0"})
 		},
-		mend: rejoin,
+		rejoin: rejoinFormerPrimary,
 	}
 }
 
@@ -40,19 +40,19 @@ func diskHang() drill {
 	return drill{
 		name: "disk-hang", about: "hang the primary's disk temporarily",
 		keys: []string{"hold"}, requires: []place.Capability{place.CanControlDisk},
-		groups: held, takes: lasting,
+		groups: holdGroup, faultSeconds: holdSeconds,
 		fault: func(experiment.Params) setup.Fault { return setup.DiskHang }, silent: true,
-		strike: func(ctx context.Context, t *trial) error {
-			return t.diskFault(ctx, "the primary's disk hangs", func(place.Host) (map[string]string, error) {
+		inject: func(ctx context.Context, t *trial) error {
+			return t.injectDiskFault(ctx, "the primary's disk hangs", func(place.Host) (map[string]string, error) {
 				return map[string]string{"hang": "true"}, nil
 			}, map[string]string{"hang": "false"})
 		},
-		mend: rejoin,
+		rejoin: rejoinFormerPrimary,
 	}
 }
 
-// diskFault changes the primary's disk for hold_s and changes it back.
-func (t *trial) diskFault(ctx context.Context, what string, how func(place.Host) (map[string]string, error), back map[string]string) error {
+// injectDiskFault changes the primary's disk for hold_s and changes it back.
+func (t *trial) injectDiskFault(ctx context.Context, what string, how func(place.Host) (map[string]string, error), back map[string]string) error {
 	primary := t.cluster.Primary()
 	d, ok := primary.(place.DiskController)
 	if !ok {
@@ -66,22 +66,22 @@ func (t *trial) diskFault(ctx context.Context, what string, how func(place.Host)
 	if err := d.SetDisk(ctx, change); err != nil {
 		return err
 	}
-	t.struck(began, time.Now())
-	if err := t.looking(ctx, experiment.Seconds(t.num("hold_s")), false); err != nil {
+	t.markInjected(began, time.Now())
+	if err := t.runLoadWatchingFailover(ctx, experiment.Seconds(t.param("hold_s")), false); err != nil {
 		return err
 	}
 	if err := d.SetDisk(ctx, back); err != nil {
 		return err
 	}
-	t.now().until = time.Now()
-	t.span(what, began, t.now().until)
+	t.current().until = time.Now()
+	t.addEvent(what, began, t.current().until)
 	if r, ok := t.cluster.(setup.Reviver); ok && r.Crashed() {
-		err = t.revived(ctx) // it gave up
+		err = t.recoverFromCrash(ctx) // it gave up
 	} else {
 		err = t.settle(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }

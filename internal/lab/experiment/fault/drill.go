@@ -47,21 +47,21 @@ type drill struct {
 	keys        []string           // its own study keys
 	requires    []place.Capability // beside CanFault, and CanPower if power is set
 	// groups lists what tells the drill's groups apart; none if it does not fit.
-	groups func(spec config.Experiment, on setup.Kind) []experiment.Params
-	takes  func(p experiment.Params) float64 // seconds of one strike, without the load before and after
-	fault  func(p experiment.Params) setup.Fault
-	power  bool // hosts lose their power
-	silent bool // nobody is told: the network goes first
+	groups       func(spec config.Experiment, on setup.Kind) []experiment.Params
+	faultSeconds func(p experiment.Params) float64 // seconds of one strike, without the load before and after
+	fault        func(p experiment.Params) setup.Fault
+	power        bool // hosts lose their power
+	silent       bool // nobody is told: the network goes first
 	// archive is set if the drill ends with a restore, after which the setup is redeployed.
 	archive bool
 	// beside says whether a second driver runs on the primary's host.
-	beside func(p experiment.Params) bool
+	secondDriver func(p experiment.Params) bool
 	// strike does it, brings the setup back to taking writes and lets it write on.
-	strike func(ctx context.Context, t *trial) error
+	inject func(ctx context.Context, t *trial) error
 	// mend brings the setup back to full strength and says what is to be read
 	// then. It runs under the load before a further strike, and after the load
 	// when the survivors have been read once.
-	mend func(ctx context.Context, t *trial) (reading, error)
+	rejoin func(ctx context.Context, t *trial) (secondRead, error)
 }
 
 func (d drill) Name() string { return d.name }
@@ -80,7 +80,7 @@ func (d drill) Keys() []string {
 
 func (d drill) Requires(_ config.Experiment, p experiment.Params) []place.Capability {
 	all := []place.Capability{place.CanFault}
-	if p["target"] == agentAlone || p["target"] == postgresAlone {
+	if p["target"] == targetAgent || p["target"] == targetPostgres {
 		return all // the host itself is left alone
 	}
 	if d.power {
@@ -115,8 +115,8 @@ func (d drill) Estimate(spec config.Experiment, p experiment.Params) time.Durati
 	if heals, ok := p["heals_s"].(float64); ok {
 		around += heals + 5 // it comes back by itself, which takes its time
 	}
-	strikes := float64(repeats(p))
-	return p.TuningTime() + experiment.Seconds(experiment.OrDefault(spec.Seconds, loadSeconds)+strikes*(experiment.OrDefault(spec.After, afterSeconds)+around+d.takes(p)))
+	faults := float64(repeats(p))
+	return p.TuningTime() + experiment.Seconds(experiment.OrDefault(spec.Seconds, loadSeconds)+faults*(experiment.OrDefault(spec.After, afterSeconds)+around+d.faultSeconds(p)))
 }
 
 func repeats(p experiment.Params) int {
@@ -131,7 +131,7 @@ func (d drill) Run(ctx context.Context, env experiment.Env) ([]result.Cell, erro
 	if !ok {
 		return nil, fmt.Errorf("setup %s has no primary to inject a fault into", env.Kind.Name)
 	}
-	t := &trial{drill: d, env: env, cluster: cl, extra: map[string]float64{}}
+	t := &trial{drill: d, env: env, cluster: cl, metrics: map[string]float64{}}
 	if err := t.stage(ctx); errors.Is(err, setup.ErrNotStaged) {
 		return []result.Cell{{Verdict: experiment.Skipped, Why: err.Error()}}, nil
 	} else if err != nil {
@@ -139,7 +139,7 @@ func (d drill) Run(ctx context.Context, env experiment.Env) ([]result.Cell, erro
 	}
 	err := t.meet(ctx)
 	if err == nil {
-		err = t.survivors(ctx)
+		err = t.readSurvivors(ctx)
 	}
 	if t.load != nil {
 		err = errors.Join(err, t.load.Stop(ctx))

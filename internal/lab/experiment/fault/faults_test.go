@@ -119,21 +119,21 @@ func (r *tape) write(id uint64, sent, at time.Duration, o history.Outcome) {
 	r.events = append(r.events, history.Event{Kind: history.KindIntent, ID: id, At: sent}, history.Event{Kind: history.KindOutcome, ID: id, At: at, Outcome: o})
 }
 
-// TestLook: acks count for the strike that their write was sent after, and only
+// TestCountAcks: acks count for the strike that their write was sent after, and only
 // those of the driver on the client's host say that writes work again.
-func TestLook(t *testing.T) {
+func TestCountAcks(t *testing.T) {
 	var r tape
-	r.write(1, 5, 12, history.Acked) // sent before the first strike
+	r.write(1, 5, 12, history.Acked) // sent before the first fault
 	r.write(experiment.BesideIDs, 11, 12, history.Acked)
 	r.write(2, 13, 14, history.Unknown)
 	r.write(3, 15, 18, history.Acked)
-	r.write(4, 19, 25, history.Acked) // acked after the first strike has ended
+	r.write(4, 19, 25, history.Acked) // acked after the first fault has ended
 	r.write(5, 31, 35, history.Acked)
-	seen, err := look(&r, []window{{10, 20}, {30, -1}, {40, 50}})
+	seen, err := countAcks(&r, []window{{10, 20}, {30, -1}, {40, 50}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []watched{{firstAck: 18, outside: 1, beside: 1}, {firstAck: 35}, {firstAck: -1}}
+	want := []windowAcks{{firstAck: 18, outside: 1, beside: 1}, {firstAck: 35}, {firstAck: -1}}
 	if !slices.Equal(seen, want) {
 		t.Errorf("%+v, want %+v", seen, want)
 	}
@@ -147,15 +147,15 @@ type named struct {
 
 func (n named) Name() string { return n.name }
 
-// TestReturning: every order of hosts comes up, and the stalest is first where
+// TestPowerOnOrder: every order of hosts comes up, and the stalest is first where
 // that is asked for.
-func TestReturning(t *testing.T) {
+func TestPowerOnOrder(t *testing.T) {
 	all := []place.Host{named{name: "a"}, named{name: "b"}, named{name: "c"}}
 	count := func(order string) map[string]int {
 		seen := map[string]int{}
 		for seed := range uint64(200) {
-			hs := returning(order, seed, all, all[2])
-			if again := returning(order, seed, all, all[2]); hostNames(hs) != hostNames(again) {
+			hs := powerOnOrder(order, seed, all, all[2])
+			if again := powerOnOrder(order, seed, all, all[2]); hostNames(hs) != hostNames(again) {
 				t.Fatalf("seed %d: %s and %s", seed, hostNames(hs), hostNames(again))
 			}
 			seen[hostNames(hs)]++
@@ -199,7 +199,7 @@ func TestRequires(t *testing.T) {
 		{powerOff(), experiment.Params{"lag_ms": 0}, []place.Capability{place.CanFault, place.CanPower}},
 		{powerOff(), experiment.Params{"lag_ms": 9}, []place.Capability{place.CanFault, place.CanPower, place.CanPartition}},
 		{freeze(), nil, []place.Capability{place.CanFault, place.CanFreeze}},
-		{loseStandbys(), experiment.Params{"target": postgresAlone}, []place.Capability{place.CanFault}},
+		{loseStandbys(), experiment.Params{"target": targetPostgres}, []place.Capability{place.CanFault}},
 	} {
 		if got := c.d.Requires(config.Experiment{}, c.p); !slices.Equal(got, c.want) {
 			t.Errorf("%s %v requires %q, want %q", c.d.name, c.p, got, c.want)

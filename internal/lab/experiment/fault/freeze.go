@@ -25,33 +25,33 @@ func freeze() drill {
 		groups: func(spec config.Experiment, on setup.Kind) []experiment.Params {
 			var gs []experiment.Params
 			for _, target := range spec.Targets {
-				if target == agentAlone && on.Heals > 0 {
-					gs = append(gs, promoting(spec, on, experiment.Params{"target": target})...)
-				} else if target != agentAlone {
-					gs = append(gs, promoting(spec, on, experiment.Params{})...)
+				if target == targetAgent && on.Heals > 0 {
+					gs = append(gs, promoteGroups(spec, on, experiment.Params{"target": target})...)
+				} else if target != targetAgent {
+					gs = append(gs, promoteGroups(spec, on, experiment.Params{})...)
 				}
 			}
 			return gs
 		},
-		takes: lasting,
+		faultSeconds: holdSeconds,
 		fault: func(p experiment.Params) setup.Fault {
 			if p["promote"] == true {
 				return setup.FreezeTakeover
 			}
 			return setup.Freeze
 		},
-		silent: true, // it says nothing to anybody, no goodbye either
-		beside: func(p experiment.Params) bool { return p["promote"] == true },
-		strike: strikeFreeze, mend: rejoin,
+		silent:       true, // it says nothing to anybody, no goodbye either
+		secondDriver: func(p experiment.Params) bool { return p["promote"] == true },
+		inject:       injectFreeze, rejoin: rejoinFormerPrimary,
 	}
 }
 
-// agentAlone is the target of a freeze of the agent, its Postgres alive.
-const agentAlone = "agent"
+// targetAgent is the target of a freeze of the agent, its Postgres alive.
+const targetAgent = "agent"
 
-func strikeFreeze(ctx context.Context, t *trial) error {
+func injectFreeze(ctx context.Context, t *trial) error {
 	primary := t.cluster.Primary()
-	if t.env.Params["target"] == agentAlone {
+	if t.env.Params["target"] == targetAgent {
 		return t.freezeAgent(ctx, primary)
 	}
 	f, ok := primary.(place.Freezer)
@@ -62,8 +62,8 @@ func strikeFreeze(ctx context.Context, t *trial) error {
 	if err := f.Freeze(ctx); err != nil {
 		return err
 	}
-	t.struck(began, time.Now())
-	return t.while(ctx, "the primary's host is frozen", func() error { return f.Thaw(ctx) })
+	t.markInjected(began, time.Now())
+	return t.holdFault(ctx, "the primary's host is frozen", func() error { return f.Thaw(ctx) })
 }
 
 // freezeAgent stops the program that watches over Postgres, and it alone.
@@ -77,6 +77,6 @@ func (t *trial) freezeAgent(ctx context.Context, h place.Host) error {
 	if err := c.SignalAgent(h, sigstop); err != nil {
 		return err
 	}
-	t.struck(began, time.Now())
-	return t.while(ctx, "the primary's agent is frozen", func() error { return c.SignalAgent(h, sigcont) })
+	t.markInjected(began, time.Now())
+	return t.holdFault(ctx, "the primary's agent is frozen", func() error { return c.SignalAgent(h, sigcont) })
 }

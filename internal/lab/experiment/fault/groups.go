@@ -8,36 +8,36 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// once is one group without params of its own.
-func once(config.Experiment, setup.Kind) []experiment.Params { return []experiment.Params{{}} }
+// singleGroup is one group without params of its own.
+func singleGroup(config.Experiment, setup.Kind) []experiment.Params { return []experiment.Params{{}} }
 
-// held is one group of a fault that lasts for a set time.
-func held(spec config.Experiment, _ setup.Kind) []experiment.Params {
+// holdGroup is one group of a fault that lasts for a set time.
+func holdGroup(spec config.Experiment, _ setup.Kind) []experiment.Params {
 	return []experiment.Params{{"hold_s": spec.Hold}}
 }
 
-// healingOnly is one group where the setup heals itself.
-func healingOnly(_ config.Experiment, on setup.Kind) []experiment.Params {
+// failoverGroup is one group where the setup heals itself.
+func failoverGroup(_ config.Experiment, on setup.Kind) []experiment.Params {
 	if on.Heals == 0 {
 		return nil
 	}
 	return []experiment.Params{{}}
 }
 
-// listing is one group for a setup that names the fault explicitly.
-func listing(f setup.Fault) func(config.Experiment, setup.Kind) []experiment.Params {
+// groupIfListed is one group for a setup that names the fault explicitly.
+func groupIfListed(f setup.Fault) func(config.Experiment, setup.Kind) []experiment.Params {
 	return func(spec config.Experiment, on setup.Kind) []experiment.Params {
 		if !slices.Contains(on.Faults, f) {
 			return nil
 		}
-		return once(spec, on)
+		return singleGroup(spec, on)
 	}
 }
 
-// promoting adds to params whether a standby is promoted, which takes one. A
+// promoteGroups adds to params whether a standby is promoted, which takes one. A
 // setup that heals itself promotes one when it sees fit: the fault then lasts
 // until it has.
-func promoting(spec config.Experiment, on setup.Kind, p experiment.Params) []experiment.Params {
+func promoteGroups(spec config.Experiment, on setup.Kind, p experiment.Params) []experiment.Params {
 	var gs []experiment.Params
 	for _, promote := range spec.Promote {
 		if promote && on.Standbys == 0 && !on.FailsOverThroughBucket() {
@@ -63,5 +63,5 @@ func archiveGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	return []experiment.Params{{"interval_ms": int(on.ArchiveInterval.Milliseconds())}}
 }
 
-// lasting is how long a fault takes that lasts.
-func lasting(p experiment.Params) float64 { return p["hold_s"].(float64) + afterThaw.Seconds() }
+// holdSeconds is how long a fault takes that lasts.
+func holdSeconds(p experiment.Params) float64 { return p["hold_s"].(float64) + afterThaw.Seconds() }

@@ -16,21 +16,21 @@ func hostLost() drill {
 	return drill{
 		name: "host-lost", about: "cut the primary's power and wipe its disk",
 		keys: []string{"interval_ms", "size_mb"}, requires: []place.Capability{place.CanWipe},
-		groups: once, takes: func(experiment.Params) float64 { return 3 },
+		groups: singleGroup, faultSeconds: func(experiment.Params) float64 { return 3 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostLost }, power: true, silent: true,
-		strike: func(ctx context.Context, t *trial) error {
-			err := t.primaryOff(ctx, func(h place.Host) error { return t.wipe(ctx, h) })
-			if err != nil || t.noStart == nil {
+		inject: func(ctx context.Context, t *trial) error {
+			err := t.powerOffPrimary(ctx, func(h place.Host) error { return t.wipe(ctx, h) })
+			if err != nil || t.recoveryErr == nil {
 				return err
 			}
-			return t.load.Run(ctx, experiment.Seconds(t.num("after_s"))) // the record shows that nothing is taken any more
+			return t.load.Run(ctx, experiment.Seconds(t.param("after_s"))) // the record shows that nothing is taken any more
 		},
-		mend: func(ctx context.Context, t *trial) (reading, error) {
+		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
 			// The copy is what is to be trusted next: it is read, not the primary again.
-			former := t.lost
-			r, err := rejoin(ctx, t)
-			if r.on != nil {
-				r.on = former
+			former := t.failedHost
+			r, err := rejoinFormerPrimary(ctx, t)
+			if r.host != nil {
+				r.host = former
 			}
 			return r, err
 		},
@@ -47,7 +47,7 @@ func (t *trial) wipe(ctx context.Context, h place.Host) error {
 	if err := w.Wipe(ctx); err != nil {
 		return err
 	}
-	t.lost = h
-	t.span("the primary's disk is wiped", began, time.Now())
+	t.failedHost = h
+	t.addEvent("the primary's disk is wiped", began, time.Now())
 	return nil
 }

@@ -22,9 +22,9 @@ func (t *trial) fault() setup.Fault {
 	return f
 }
 
-// struck notes when the fault began and when it was complete.
-func (t *trial) struck(began, confirmed time.Time) {
-	t.now().began, t.now().confirmed = began, confirmed
+// markInjected notes when the fault began and when it was complete.
+func (t *trial) markInjected(began, confirmed time.Time) {
+	t.current().began, t.current().confirmed = began, confirmed
 	t.load.Collector.MarkAt(began, history.MarkCut)
 	t.load.Collector.MarkAt(confirmed, history.MarkDead)
 	if t.drill.power {
@@ -44,8 +44,8 @@ func cutPower(ctx context.Context, h place.Host) (began, confirmed time.Time, er
 	return began, confirmed, err
 }
 
-// cutAll cuts the power of all hosts at the same time.
-func cutAll(ctx context.Context, all []place.Host) (began, confirmed time.Time, err error) {
+// cutPowerOfAll cuts the power of all hosts at the same time.
+func cutPowerOfAll(ctx context.Context, all []place.Host) (began, confirmed time.Time, err error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, h := range all {
@@ -69,28 +69,28 @@ func cutAll(ctx context.Context, all []place.Host) (began, confirmed time.Time, 
 	return began, confirmed, err
 }
 
-// while lets a fault last that was just begun, with or without a promotion, and
+// holdFault lets a fault last that was just begun, with or without a promotion, and
 // ends it. Where nobody takes over, the former primary may be the primary still:
 // that is seen when the fault is over.
-func (t *trial) while(ctx context.Context, what string, end func() error) error {
-	s, hold := t.now(), experiment.Seconds(t.num("hold_s"))
+func (t *trial) holdFault(ctx context.Context, what string, end func() error) error {
+	s, hold := t.current(), experiment.Seconds(t.param("hold_s"))
 	promote := t.env.Params["promote"] == true
 	if promote {
 		o, err := experiment.As[setup.Promoter](t.env)
 		if err != nil {
 			return err
 		}
-		if err := t.recover(ctx, o.TakeOver); err != nil {
+		if err := t.restoreService(ctx, o.TakeOver); err != nil {
 			return err
 		}
-		if promote = t.notTaken == nil; promote {
-			if err := t.writeOn(ctx); err != nil {
+		if promote = t.failoverErr == nil; promote {
+			if err := t.awaitWrites(ctx); err != nil {
 				return err
 			}
 		}
 	}
 	if left := hold - time.Since(s.began); left > 0 {
-		if err := t.looking(ctx, left, promote); err != nil {
+		if err := t.runLoadWatchingFailover(ctx, left, promote); err != nil {
 			return err
 		}
 	}
@@ -98,20 +98,20 @@ func (t *trial) while(ctx context.Context, what string, end func() error) error 
 		return err
 	}
 	s.until = time.Now()
-	t.span(what, s.began, s.until)
+	t.addEvent(what, s.began, s.until)
 	if promote {
 		return t.load.Run(ctx, afterThaw)
 	}
 	if err := t.settle(ctx); err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }
 
-// looking lets the load go on for d. Meanwhile it looks whether a setup that heals
+// runLoadWatchingFailover lets the load go on for d. Meanwhile it looks whether a setup that heals
 // itself has another member take over: looked for afterwards, it would seem to
 // have come as late. known says that this was seen already.
-func (t *trial) looking(ctx context.Context, d time.Duration, known bool) error {
+func (t *trial) runLoadWatchingFailover(ctx context.Context, d time.Duration, known bool) error {
 	c, ok := t.cluster.(setup.Promoter)
 	if _, heals := t.cluster.(setup.Healing); !ok || !heals || known {
 		return t.load.Run(ctx, d)
@@ -127,6 +127,6 @@ func (t *trial) looking(ctx context.Context, d time.Duration, known bool) error 
 	}()
 	err := t.load.Run(ctx, d)
 	stop()
-	t.early = <-seen
+	t.earlyFailover = <-seen
 	return err
 }

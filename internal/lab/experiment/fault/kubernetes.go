@@ -15,28 +15,28 @@ func podDelete() drill {
 	return drill{
 		name: "pod-delete", about: "delete the primary's pod: a clean shutdown, not a power cut",
 		requires: []place.Capability{place.CanKubernetes},
-		groups:   listing(setup.PodDelete), takes: func(experiment.Params) float64 { return 10 },
+		groups:   groupIfListed(setup.PodDelete), faultSeconds: func(experiment.Params) float64 { return 10 },
 		fault: func(experiment.Params) setup.Fault { return setup.PodDelete },
-		strike: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) error {
 			d, err := experiment.As[setup.PodDeleter](t.env)
 			if err != nil {
 				return err
 			}
 			began := time.Now()
-			err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+			err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
 				stopped, rec, err := d.DeletePod(ctx)
 				if !stopped.IsZero() {
-					t.struck(began, stopped)
-					t.span("the primary's pod is deleted", began, stopped)
+					t.markInjected(began, stopped)
+					t.addEvent("the primary's pod is deleted", began, stopped)
 				}
 				return rec, err
 			})
 			if err != nil {
 				return err
 			}
-			return t.writeOn(ctx)
+			return t.awaitWrites(ctx)
 		},
-		mend: rejoin,
+		rejoin: rejoinFormerPrimary,
 	}
 }
 
@@ -45,8 +45,8 @@ func operatorPowerOff() drill {
 	const toleration = 300 // seconds until Kubernetes replaces the operator's pod
 	d := powerOff()
 	d.name, d.about = "operator-power-off", "cut the power of a node that runs both the primary and its Kubernetes operator"
-	d.keys, d.groups, d.requires = nil, listing(setup.OperatorPower), []place.Capability{place.CanKubernetes}
-	d.takes = func(experiment.Params) float64 { return toleration }
+	d.keys, d.groups, d.requires = nil, groupIfListed(setup.OperatorPower), []place.Capability{place.CanKubernetes}
+	d.faultSeconds = func(experiment.Params) float64 { return toleration }
 	d.fault = func(experiment.Params) setup.Fault { return setup.OperatorPower }
 	return d
 }

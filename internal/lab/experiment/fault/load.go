@@ -12,25 +12,25 @@ import (
 func (t *trial) meet(ctx context.Context) (err error) {
 	primary := t.cluster.Primary()
 	var beside place.Host
-	if t.drill.beside != nil && t.drill.beside(t.env.Params) {
+	if t.drill.secondDriver != nil && t.drill.secondDriver(t.env.Params) {
 		beside = primary
 	}
 	if t.load, err = experiment.StartLoad(ctx, t.env, beside); err != nil {
 		return err
 	}
 	t.env.Trace("the load runs on %s", primary.Name())
-	if err := t.load.Run(ctx, experiment.Seconds(t.num("seconds"))); err != nil {
+	if err := t.load.Run(ctx, experiment.Seconds(t.param("seconds"))); err != nil {
 		return err
 	}
 	for n := repeats(t.env.Params); ; n-- {
-		t.strikes = append(t.strikes, &strike{})
-		if err := t.drill.strike(ctx, t); err != nil {
+		t.injections = append(t.injections, &injection{})
+		if err := t.drill.inject(ctx, t); err != nil {
 			return err
 		}
-		if n == 1 || t.gone() || t.mute {
+		if n == 1 || t.unrecovered() || t.writesStopped {
 			return nil
 		}
-		if _, err := t.mend(ctx); err != nil || t.notWhole != nil {
+		if _, err := t.rejoin(ctx); err != nil || t.rejoinErr != nil {
 			return err
 		}
 		if err := t.stage(ctx); err != nil {
@@ -39,9 +39,9 @@ func (t *trial) meet(ctx context.Context) (err error) {
 	}
 }
 
-// randomPhase continues the load for a random part of the upload interval. The load starts
+// randomDelay continues the load for a random part of the upload interval. The load starts
 // right after an upload, so a fixed delay would always hit the same point of the cycle.
-func (t *trial) randomPhase(ctx context.Context) error {
-	phase := rand.New(rand.NewPCG(t.env.Seed, uint64(len(t.strikes)-1))).Float64()
-	return t.load.Run(ctx, experiment.Seconds(phase*t.num("interval_ms")/1000))
+func (t *trial) randomDelay(ctx context.Context) error {
+	phase := rand.New(rand.NewPCG(t.env.Seed, uint64(len(t.injections)-1))).Float64()
+	return t.load.Run(ctx, experiment.Seconds(phase*t.param("interval_ms")/1000))
 }

@@ -25,22 +25,22 @@ func withoutTimes(cell *result.Cell, stalled time.Duration) {
 	cell.Why += fmt.Sprintf(" The lab stalled for %.1f s (the machine was overloaded or suspended), so the cell has no timings.", stalled.Seconds())
 }
 
-// measure adds what happened, in ms after the beginning of the first strike,
+// addMetrics adds what happened, in ms after the beginning of the first strike,
 // and what the lab saw first-hand.
-func (t *trial) measure(cell *result.Cell) error {
+func (t *trial) addMetrics(cell *result.Cell) error {
 	var windows []window
-	for _, s := range t.strikes {
+	for _, s := range t.injections {
 		windows = append(windows, window{from: t.load.Collector.Since(s.confirmed), until: t.load.Collector.Since(s.until)})
 	}
-	seen, err := watch(t.env.Dir, cell.History, windows)
+	seen, err := countAcksInFile(t.env.Dir, cell.History, windows)
 	if err != nil {
 		return err
 	}
-	first := t.strikes[0]
-	t.timeline(cell, seen)
-	maps.Copy(cell.Metrics, t.extra)
+	first := t.injections[0]
+	t.addEvents(cell, seen)
+	maps.Copy(cell.Metrics, t.metrics)
 	for name, is := range map[string]bool{
-		"not_rejoined": t.notWhole != nil, "not_taken_over": t.notTaken != nil, "no_survivors": t.noStart != nil, "not_writable": t.mute || t.noStart != nil,
+		"not_rejoined": t.rejoinErr != nil, "not_taken_over": t.failoverErr != nil, "no_survivors": t.recoveryErr != nil, "not_writable": t.writesStopped || t.recoveryErr != nil,
 	} {
 		if is {
 			cell.Metrics[name] = 1
@@ -53,8 +53,8 @@ func (t *trial) measure(cell *result.Cell) error {
 		cell.Metrics["promoted_ms"] = experiment.Millis(first.recovered.Promoted.Sub(first.began))
 	}
 	boundPromotions(cell)
-	if !first.back.Done.IsZero() && first.timed {
-		cell.Metrics["rejoined_ms"] = experiment.Millis(first.back.Done.Sub(first.backBegan))
+	if !first.rejoined.Done.IsZero() && first.rejoinTimed {
+		cell.Metrics["rejoined_ms"] = experiment.Millis(first.rejoined.Done.Sub(first.rejoinBegan))
 	}
 	if !first.until.IsZero() {
 		var during, beside int
@@ -67,9 +67,9 @@ func (t *trial) measure(cell *result.Cell) error {
 			cell.Metrics["beside_acked_during"] = float64(beside)
 		}
 	}
-	if n := len(t.strikes); n > 1 {
+	if n := len(t.injections); n > 1 {
 		cell.Metrics["faults"] = float64(n)
-		for i, s := range t.strikes {
+		for i, s := range t.injections {
 			if w := seen[i]; w.firstAck >= 0 {
 				v := experiment.Millis(w.firstAck - t.load.Collector.Since(s.began))
 				cell.Metrics["first_ack_worst_ms"] = max(cell.Metrics["first_ack_worst_ms"], v)
@@ -84,37 +84,37 @@ func (t *trial) measure(cell *result.Cell) error {
 
 // recoveryMode says who restored service after the first fault.
 func (t *trial) recoveryMode() result.RecoveryMode {
-	s := t.strikes[0]
+	s := t.injections[0]
 	_, heals := t.cluster.(setup.Healing)
-	if !heals && (s.recovered.Operator || s.back.Operator || t.gone()) {
+	if !heals && (s.recovered.Operator || s.rejoined.Operator || t.unrecovered()) {
 		return result.RecoveryManual
 	}
 	return result.RecoveryAutomatic
 }
 
-// recovery says how the setup came back from the first strike.
-func (t *trial) recovery() string {
-	s := t.strikes[0]
+// describeRecovery says how the setup came back from the first strike.
+func (t *trial) describeRecovery() string {
+	s := t.injections[0]
 	how := s.recovered.How
-	if t.notTaken != nil {
-		how += " (" + t.notTaken.Error() + ")"
+	if t.failoverErr != nil {
+		how += " (" + t.failoverErr.Error() + ")"
 	}
-	if t.notWhole != nil {
-		return how + "; a node did not rejoin: " + t.notWhole.Error()
+	if t.rejoinErr != nil {
+		return how + "; a node did not rejoin: " + t.rejoinErr.Error()
 	}
-	if t.noStart != nil && t.fault() != setup.HostPower {
-		return "recovery failed: " + t.noStart.Error()
+	if t.recoveryErr != nil && t.fault() != setup.HostPower {
+		return "recovery failed: " + t.recoveryErr.Error()
 	}
-	if how == "" && s.back.How == "" {
+	if how == "" && s.rejoined.How == "" {
 		return ""
 	}
-	if !s.back.Done.IsZero() {
+	if !s.rejoined.Done.IsZero() {
 		if how != "" {
 			how += "; "
 		}
-		how += s.back.How
+		how += s.rejoined.How
 	}
-	if s.recovered.Operator || s.back.Operator {
+	if s.recovered.Operator || s.rejoined.Operator {
 		how += " (manual recovery, scripted by the lab; excludes the time to detect the failure)"
 	}
 	return how

@@ -28,7 +28,7 @@ func nemesis() drill {
 			if on.Heals == 0 {
 				return nil
 			}
-			groups := held(spec, on)
+			groups := holdGroup(spec, on)
 			if spec.DBA {
 				if s, ok := on.New().(setup.Administered); ok && len(s.DBAActions()) > 0 {
 					groups[0]["dba"] = true
@@ -36,48 +36,48 @@ func nemesis() drill {
 			}
 			return groups
 		},
-		takes: lasting,
-		fault: func(experiment.Params) setup.Fault { return setup.Nemesis }, power: true, silent: true,
-		strike: strikeNemesis,
-		mend: func(ctx context.Context, t *trial) (reading, error) {
-			return t.allBack(ctx, "all nodes rejoin")
+		faultSeconds: holdSeconds,
+		fault:        func(experiment.Params) setup.Fault { return setup.Nemesis }, power: true, silent: true,
+		inject: injectNemesis,
+		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
+			return t.rejoinAll(ctx, "all nodes rejoin")
 		},
 	}
 }
 
-// wrath carries a plan out, one moment after the other.
-type wrath struct {
+// nemesisRun carries a plan out, one moment after the other.
+type nemesisRun struct {
 	t       *trial
 	setup   setup.Supervised
-	hosts   []place.Host        // the last known primary first
-	open    map[int]*affliction // by the stroke's number in the plan
+	hosts   []place.Host         // the last known primary first
+	active  map[int]*activeFault // by the stroke's number in the plan
 	counts  map[string]int
 	skipped int
 }
 
-// affliction is a stroke that lasts.
-type affliction struct {
+// activeFault is a stroke that lasts.
+type activeFault struct {
 	host  place.Host
 	what  string
 	began time.Time
 	end   func(context.Context) error
 }
 
-// errNotNow says that a stroke cannot be dealt as things stand, which is nobody's failure.
-var errNotNow = errors.New("not possible in the current state")
+// errImpossibleNow says that a stroke cannot be dealt as things stand, which is nobody's failure.
+var errImpossibleNow = errors.New("not possible in the current state")
 
-func strikeNemesis(ctx context.Context, t *trial) (err error) {
+func injectNemesis(ctx context.Context, t *trial) (err error) {
 	c, ok := t.cluster.(setup.Supervised)
 	if !ok {
 		return fmt.Errorf("setup %s has no automatic failover", t.env.Kind.Name)
 	}
-	w := &wrath{t: t, setup: c, hosts: append([]place.Host{c.Primary()}, c.Standbys()...), open: map[int]*affliction{}, counts: map[string]int{}}
+	n := &nemesisRun{t: t, setup: c, hosts: append([]place.Host{c.Primary()}, c.Standbys()...), active: map[int]*activeFault{}, counts: map[string]int{}}
 	defer func() {
 		if err != nil { // what hangs or is frozen keeps others waiting
-			err = errors.Join(err, w.healAll(context.WithoutCancel(ctx)))
+			err = errors.Join(err, n.healAll(context.WithoutCancel(ctx)))
 		}
 	}()
-	plan := planNemesis(t.env.Seed, experiment.Seconds(t.num("hold_s")), len(w.hosts), experiment.Seconds(t.num("heals_s")))
+	plan := planNemesis(t.env.Seed, experiment.Seconds(t.param("hold_s")), len(n.hosts), experiment.Seconds(t.param("heals_s")))
 	dbaCtx, abortDBA := context.WithCancel(ctx)
 	admin := startDBA(dbaCtx, t)
 	defer func() {
@@ -85,7 +85,7 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 		<-admin.done
 	}()
 	began := time.Now()
-	for _, m := range moments(plan) {
+	for _, m := range planSteps(plan) {
 		if wait := m.at - time.Since(began); wait > 0 {
 			if err := t.load.Run(ctx, wait); err != nil {
 				return err
@@ -95,9 +95,9 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 			began = began.Add(late) // what was planned apart does not come at once
 		}
 		if m.begins {
-			err = w.begin(ctx, m.stroke, plan[m.stroke])
+			err = n.begin(ctx, m.fault, plan[m.fault])
 		} else {
-			err = w.endOf(ctx, m.stroke)
+			err = n.heal(ctx, m.fault)
 		}
 		if err != nil {
 			return err
@@ -105,88 +105,88 @@ func strikeNemesis(ctx context.Context, t *trial) (err error) {
 	}
 	healing := time.Now()
 	admin.stop()
-	if err := w.healAll(ctx); err != nil {
+	if err := n.healAll(ctx); err != nil {
 		return err
 	}
-	t.struck(healing, time.Now())
-	t.span("all faults ended", healing, time.Time{})
-	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+	t.markInjected(healing, time.Now())
+	t.addEvent("all faults ended", healing, time.Time{})
+	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
 		rec, err := c.Settle(ctx, healing)
 		// Who is the primary may have become it long before all was healed.
 		rec.Promoted, rec.Detected = time.Time{}, time.Time{}
 		return rec, err
 	})
-	admin.report(w)
-	maps.Copy(t.extra, w.metrics())
+	admin.report(n)
+	maps.Copy(t.metrics, n.metrics())
 	if err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }
 
-func (w *wrath) metrics() map[string]float64 {
-	m := map[string]float64{"faults": 0, "faults_skipped": float64(w.skipped)}
-	for kind, n := range w.counts {
-		m["faults_"+strings.ReplaceAll(kind, "-", "_")] = float64(n)
-		m["faults"] += float64(n)
+func (n *nemesisRun) metrics() map[string]float64 {
+	m := map[string]float64{"faults": 0, "faults_skipped": float64(n.skipped)}
+	for kind, count := range n.counts {
+		m["faults_"+strings.ReplaceAll(kind, "-", "_")] = float64(count)
+		m["faults"] += float64(count)
 	}
 	return m
 }
 
 // begin deals one stroke. What cannot be dealt right now is counted, not an error.
-func (w *wrath) begin(ctx context.Context, number int, s stroke) error {
-	h := w.target(ctx, s.role)
+func (n *nemesisRun) begin(ctx context.Context, number int, s plannedFault) error {
+	h := n.target(ctx, s.role)
 	if h == nil {
-		w.skipped++
+		n.skipped++
 		return nil
 	}
 	began := time.Now()
-	w.t.load.Collector.MarkAt(began, history.MarkFault)
-	end, err := w.deal(ctx, s, h)
-	if errors.Is(err, errNotNow) {
-		w.t.env.Trace("nemesis: skipped %s of %s: %v", s.kind, h.Name(), err)
-		w.skipped++
+	n.t.load.Collector.MarkAt(began, history.MarkFault)
+	end, err := n.apply(ctx, s, h)
+	if errors.Is(err, errImpossibleNow) {
+		n.t.env.Trace("nemesis: skipped %s of %s: %v", s.kind, h.Name(), err)
+		n.skipped++
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("%s of %s: %w", s.kind, h.Name(), err)
 	}
-	w.counts[s.kind]++
+	n.counts[s.kind]++
 	what := fmt.Sprintf("%s: %s", s.kind, h.Name())
-	if s.kind == strokeSwitch {
+	if s.kind == kindSwitchover {
 		what = s.kind // the setup chooses
 	}
-	w.t.env.Trace("nemesis: %s for %s", what, s.hold)
+	n.t.env.Trace("nemesis: %s for %s", what, s.hold)
 	if end == nil {
-		w.t.span(what, began, time.Time{})
+		n.t.addEvent(what, began, time.Time{})
 		return nil
 	}
-	w.open[number] = &affliction{host: h, what: what, began: began, end: end}
+	n.active[number] = &activeFault{host: h, what: what, began: began, end: end}
 	return nil
 }
 
 // target is the host in a role as things stand, or the next one that is well;
 // nil if none is.
-func (w *wrath) target(ctx context.Context, role int) place.Host {
+func (n *nemesisRun) target(ctx context.Context, role int) place.Host {
 	looking, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	all := w.hosts
-	if l, ok := w.setup.(setup.Locator); ok {
+	all := n.hosts
+	if l, ok := n.setup.(setup.Locator); ok {
 		if i := slices.Index(all, l.CurrentPrimary(looking)); i > 0 { // without a primary, the last one counts
 			all[0], all[i] = all[i], all[0]
 		}
 	}
 	for i := range all {
 		h := all[(role+i)%len(all)]
-		if !w.afflicted(h) {
+		if !n.hasActiveFault(h) {
 			return h
 		}
 	}
 	return nil
 }
 
-func (w *wrath) afflicted(h place.Host) bool {
-	for _, a := range w.open {
+func (n *nemesisRun) hasActiveFault(h place.Host) bool {
+	for _, a := range n.active {
 		if a.host == h {
 			return true
 		}
@@ -194,95 +194,95 @@ func (w *wrath) afflicted(h place.Host) bool {
 	return false
 }
 
-// deal does it to h; end undoes what lasts.
-func (w *wrath) deal(ctx context.Context, s stroke, h place.Host) (end func(context.Context) error, err error) {
+// apply does it to h; end undoes what lasts.
+func (n *nemesisRun) apply(ctx context.Context, s plannedFault, h place.Host) (end func(context.Context) error, err error) {
 	switch s.kind {
-	case strokePower:
+	case kindPower:
 		_, _, err := cutPower(ctx, h)
-		return func(ctx context.Context) error { return w.setup.PowerOn(ctx, h) }, err
-	case strokeFreeze:
+		return func(ctx context.Context) error { return n.setup.PowerOn(ctx, h) }, err
+	case kindFreeze:
 		f, ok := h.(place.Freezer)
 		if !ok {
-			return nil, fmt.Errorf("%w: this place cannot freeze %s", errNotNow, h.Name())
+			return nil, fmt.Errorf("%w: this place cannot freeze %s", errImpossibleNow, h.Name())
 		}
 		return f.Thaw, f.Freeze(ctx)
-	case strokeAgent:
+	case kindAgentFreeze:
 		const sigstop, sigcont = 19, 18
-		if err := w.setup.SignalAgent(h, sigstop); err != nil {
-			return nil, errors.Join(errNotNow, err)
+		if err := n.setup.SignalAgent(h, sigstop); err != nil {
+			return nil, errors.Join(errImpossibleNow, err)
 		}
 		return func(context.Context) error {
-			_ = w.setup.SignalAgent(h, sigcont) // it may have ended: killed by what watches it
+			_ = n.setup.SignalAgent(h, sigcont) // it may have ended: killed by what watches it
 			return nil
 		}, nil
-	case strokeAgentKill:
+	case kindAgentKill:
 		const sigkill = 9
-		if err := w.setup.SignalAgent(h, sigkill); err != nil {
-			return nil, errors.Join(errNotNow, err)
+		if err := n.setup.SignalAgent(h, sigkill); err != nil {
+			return nil, errors.Join(errImpossibleNow, err)
 		}
 		return nil, nil
-	case strokeServer:
-		if err := w.t.killServer(ctx, h); err != nil {
-			return nil, errors.Join(errNotNow, err)
+	case kindPostgresKill:
+		if err := n.t.killServer(ctx, h); err != nil {
+			return nil, errors.Join(errImpossibleNow, err)
 		}
 		return nil, nil
-	case strokePartition:
-		return w.cutOff(ctx, s.ways, h)
-	case strokeHang:
+	case kindPartition:
+		return n.isolate(ctx, s.ways, h)
+	case kindDiskHang:
 		d, ok := h.(place.DiskController)
 		if !ok {
-			return nil, fmt.Errorf("%w: this place cannot inject disk faults on %s", errNotNow, h.Name())
+			return nil, fmt.Errorf("%w: this place cannot inject disk faults on %s", errImpossibleNow, h.Name())
 		}
 		return func(ctx context.Context) error { return d.SetDisk(ctx, map[string]string{"hang": "false"}) },
 			d.SetDisk(ctx, map[string]string{"hang": "true"})
-	case strokeSwitch:
-		return nil, w.switchOver(ctx)
+	case kindSwitchover:
+		return nil, n.switchOver(ctx)
 	}
 	return nil, fmt.Errorf("unknown fault %q", s.kind)
 }
 
-func (w *wrath) cutOff(ctx context.Context, ways string, h place.Host) (func(context.Context) error, error) {
-	others := slices.DeleteFunc(slices.Clone(w.hosts), func(o place.Host) bool { return o == h })
+func (n *nemesisRun) isolate(ctx context.Context, ways string, h place.Host) (func(context.Context) error, error) {
+	others := slices.DeleteFunc(slices.Clone(n.hosts), func(o place.Host) bool { return o == h })
 	for _, o := range others {
-		if err := cutWays(ctx, ways, h, o); err != nil {
-			return nil, errors.Join(err, healAll(ctx, h, others...))
+		if err := cutLink(ctx, ways, h, o); err != nil {
+			return nil, errors.Join(err, healPartitions(ctx, h, others...))
 		}
 	}
-	return func(ctx context.Context) error { return healAll(ctx, h, others...) }, nil
+	return func(ctx context.Context) error { return healPartitions(ctx, h, others...) }, nil
 }
 
 // switchOver asks for another primary, which a setup that is not whole may refuse.
-func (w *wrath) switchOver(ctx context.Context) error {
-	sw, ok := w.setup.(setup.Switcher)
-	if !ok || len(w.open) > 0 {
-		return errNotNow
+func (n *nemesisRun) switchOver(ctx context.Context) error {
+	sw, ok := n.setup.(setup.Switcher)
+	if !ok || len(n.active) > 0 {
+		return errImpossibleNow
 	}
-	asking, cancel := w.t.env.Within(ctx, lookEvery)
+	asking, cancel := n.t.env.Within(ctx, stepTimeout)
 	defer cancel()
 	if _, err := sw.Switchover(asking); err != nil {
-		return errors.Join(errNotNow, err)
+		return errors.Join(errImpossibleNow, err)
 	}
 	return nil
 }
 
-// endOf undoes a stroke that was dealt.
-func (w *wrath) endOf(ctx context.Context, number int) error {
-	a := w.open[number]
+// heal undoes a stroke that was dealt.
+func (n *nemesisRun) heal(ctx context.Context, number int) error {
+	a := n.active[number]
 	if a == nil {
 		return nil
 	}
-	delete(w.open, number)
+	delete(n.active, number)
 	if err := a.end(ctx); err != nil {
 		return fmt.Errorf("end of %s: %w", a.what, err)
 	}
-	w.t.span(a.what, a.began, time.Now())
+	n.t.addEvent(a.what, a.began, time.Now())
 	return nil
 }
 
-func (w *wrath) healAll(ctx context.Context) error {
+func (n *nemesisRun) healAll(ctx context.Context) error {
 	var errs []error
-	for n := range w.open {
-		errs = append(errs, w.endOf(ctx, n))
+	for number := range n.active {
+		errs = append(errs, n.heal(ctx, number))
 	}
 	return errors.Join(errs...)
 }

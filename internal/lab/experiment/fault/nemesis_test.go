@@ -28,15 +28,15 @@ func TestPlanNemesis(t *testing.T) {
 			rt.Fatal("the same seed gives another plan")
 		}
 		last := time.Duration(0)
-		open := map[int]stroke{}
-		for _, m := range moments(plan) {
-			s := plan[m.stroke]
+		open := map[int]plannedFault{}
+		for _, m := range planSteps(plan) {
+			s := plan[m.fault]
 			if m.at < last || m.at > length {
 				rt.Fatalf("%+v comes at %s, after %s of %s", s, m.at, last, length)
 			}
 			last = m.at
 			if !m.begins {
-				delete(open, m.stroke)
+				delete(open, m.fault)
 				continue
 			}
 			for _, o := range open {
@@ -45,12 +45,12 @@ func TestPlanNemesis(t *testing.T) {
 				}
 			}
 			if s.hold > 0 {
-				open[m.stroke] = s
+				open[m.fault] = s
 			}
 			if len(open) > 2 {
 				rt.Fatalf("three at once: %v", open)
 			}
-			if s.role < 0 || s.role >= hosts || (s.kind == strokePartition) != (s.ways != "") {
+			if s.role < 0 || s.role >= hosts || (s.kind == kindPartition) != (s.ways != "") {
 				rt.Fatalf("%+v", s)
 			}
 		}
@@ -76,7 +76,7 @@ func TestPlanNemesisIsVaried(t *testing.T) {
 			}
 		}
 	}
-	if len(kinds) != len(strokeKinds) || len(roles) != 3 || len(ways) != 4 {
+	if len(kinds) != len(faultKinds) || len(roles) != 3 || len(ways) != 4 {
 		t.Errorf("kinds %v, roles %v, ways %v", kinds, roles, ways)
 	}
 	if roles[0] < n/3 || roles[0] > 2*n/3 || over < n/20 || n < 300 {
@@ -124,7 +124,7 @@ func (m movedPrimary) CurrentPrimary(context.Context) place.Host { return m.prim
 
 func TestNemesisTargetsTheCurrentPrimary(t *testing.T) {
 	promoted := namedHost{id: 2}
-	w := &wrath{hosts: []place.Host{namedHost{id: 0}, namedHost{id: 1}, promoted}}
+	w := &nemesisRun{hosts: []place.Host{namedHost{id: 0}, namedHost{id: 1}, promoted}}
 	for _, reported := range []place.Host{promoted, nil} {
 		w.setup = movedPrimary{primary: reported}
 		for role := range w.hosts {

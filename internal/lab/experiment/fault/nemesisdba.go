@@ -62,7 +62,7 @@ func startDBA(ctx context.Context, t *trial) *dba {
 	d := &dba{trace: t.env.Trace, stop: stop, done: make(chan struct{})}
 	var plan []dbaTurn
 	if s, ok := t.cluster.(setup.Administered); ok && t.env.Params["dba"] == true {
-		d.setup, plan = s, planDBA(t.env.Seed, s.DBAActions(), experiment.Seconds(t.num("hold_s")), experiment.Seconds(t.num("heals_s")))
+		d.setup, plan = s, planDBA(t.env.Seed, s.DBAActions(), experiment.Seconds(t.param("hold_s")), experiment.Seconds(t.param("heals_s")))
 	}
 	go func() {
 		defer close(d.done)
@@ -126,11 +126,11 @@ func (d *dba) undoAll(ctx context.Context) {
 }
 
 // report waits for a stopped DBA and adds the actions to the results.
-func (d *dba) report(w *wrath) {
+func (d *dba) report(n *nemesisRun) {
 	<-d.done
-	w.skipped += d.skipped
+	n.skipped += d.skipped
 	for _, r := range d.performed {
-		w.counts["dba-"+r.action]++
-		w.t.span(fmt.Sprintf("dba-%s: %s", r.action, r.host), r.began, r.ended)
+		n.counts["dba-"+r.action]++
+		n.t.addEvent(fmt.Sprintf("dba-%s: %s", r.action, r.host), r.began, r.ended)
 	}
 }

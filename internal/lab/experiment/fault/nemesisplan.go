@@ -9,29 +9,29 @@ import (
 
 // The kinds of faults that a nemesis draws from.
 const (
-	strokePower     = "power"         // a host loses its power and gets it back
-	strokeFreeze    = "freeze"        // every program of a host stops and goes on
-	strokeAgent     = "agent-freeze"  // its agent alone does
-	strokeAgentKill = "agent-kill"    // the agent dies; a service manager starts it again
-	strokeServer    = "postgres-kill" // the server's postmaster dies
-	strokePartition = "partition"     // a host is cut off from the others of the setup
-	strokeHang      = "disk-hang"     // a host's disk answers nothing
-	strokeSwitch    = "switchover"    // the setup is asked for another primary
+	kindPower        = "power"         // a host loses its power and gets it back
+	kindFreeze       = "freeze"        // every program of a host stops and goes on
+	kindAgentFreeze  = "agent-freeze"  // its agent alone does
+	kindAgentKill    = "agent-kill"    // the agent dies; a service manager starts it again
+	kindPostgresKill = "postgres-kill" // the server's postmaster dies
+	kindPartition    = "partition"     // a host is cut off from the others of the setup
+	kindDiskHang     = "disk-hang"     // a host's disk answers nothing
+	kindSwitchover   = "switchover"    // the setup is asked for another primary
 )
 
-// strokeKinds with how often each is drawn. A loss of power is what most setups
+// faultKinds with how often each is drawn. A loss of power is what most setups
 // are made for, so it comes most often.
-var strokeKinds = []struct {
+var faultKinds = []struct {
 	kind   string
 	weight int
 	lasts  bool
 }{
-	{strokePower, 5, true}, {strokeFreeze, 3, true}, {strokeAgent, 1, true}, {strokeAgentKill, 2, false},
-	{strokeServer, 3, false}, {strokePartition, 4, true}, {strokeHang, 1, true}, {strokeSwitch, 1, false},
+	{kindPower, 5, true}, {kindFreeze, 3, true}, {kindAgentFreeze, 1, true}, {kindAgentKill, 2, false},
+	{kindPostgresKill, 3, false}, {kindPartition, 4, true}, {kindDiskHang, 1, true}, {kindSwitchover, 1, false},
 }
 
-// stroke is one fault of a nemesis.
-type stroke struct {
+// plannedFault is one fault of a nemesis.
+type plannedFault struct {
 	kind string
 	at   time.Duration // from the beginning
 	hold time.Duration // 0 for what does not last
@@ -39,34 +39,34 @@ type stroke struct {
 	ways string        // of a partition
 }
 
-func (s stroke) end() time.Duration { return s.at + s.hold }
+func (s plannedFault) end() time.Duration { return s.at + s.hold }
 
 const (
 	shortestHold = 200 * time.Millisecond
-	firstStroke  = time.Second
-	overlapping  = 0.25 // of strokes begin while another one lasts
-	atPrimary    = 0.5  // of strokes are at the primary
+	firstFaultAt = time.Second
+	overlapShare = 0.25 // of strokes begin while another one lasts
+	primaryShare = 0.5  // of strokes are at the primary
 )
 
 // planNemesis draws faults for a time of length, on a setup of so many hosts that
 // needs up to heals to fail over. At most two last at a time, and never on one
 // host; after both the setup is left alone for a while. It is a function of
 // its arguments alone.
-func planNemesis(seed uint64, length time.Duration, hosts int, heals time.Duration) []stroke {
+func planNemesis(seed uint64, length time.Duration, hosts int, heals time.Duration) []plannedFault {
 	rnd := rand.New(rand.NewPCG(seed, 0x6e656d65736973))
 	longest := min(length/4, max(2*time.Second, heals*3/2))
-	var plan []stroke
-	at := firstStroke
+	var plan []plannedFault
+	at := firstFaultAt
 	for {
-		s := draw(rnd, hosts, longest)
+		s := drawFault(rnd, hosts, longest)
 		s.at = at
 		if s.end() > length {
 			return plan
 		}
 		plan = append(plan, s)
 		last := s.end()
-		if s.hold > 0 && rnd.Float64() < overlapping {
-			o := draw(rnd, hosts, longest)
+		if s.hold > 0 && rnd.Float64() < overlapShare {
+			o := drawFault(rnd, hosts, longest)
 			o.at = s.at + time.Duration(rnd.Float64()*float64(s.hold))
 			if o.role == s.role {
 				o.role = (o.role + 1) % hosts
@@ -80,48 +80,48 @@ func planNemesis(seed uint64, length time.Duration, hosts int, heals time.Durati
 	}
 }
 
-func draw(rnd *rand.Rand, hosts int, longest time.Duration) stroke {
+func drawFault(rnd *rand.Rand, hosts int, longest time.Duration) plannedFault {
 	sum := 0
-	for _, k := range strokeKinds {
+	for _, k := range faultKinds {
 		sum += k.weight
 	}
 	n := rnd.IntN(sum)
 	i := 0
-	for n >= strokeKinds[i].weight {
-		n -= strokeKinds[i].weight
+	for n >= faultKinds[i].weight {
+		n -= faultKinds[i].weight
 		i++
 	}
-	s := stroke{kind: strokeKinds[i].kind}
-	if strokeKinds[i].lasts {
+	s := plannedFault{kind: faultKinds[i].kind}
+	if faultKinds[i].lasts {
 		// As many short ones as long ones: each factor is as likely as any other.
 		span := math.Log(max(1, float64(longest)/float64(shortestHold)))
 		s.hold = time.Duration(float64(shortestHold) * math.Exp(rnd.Float64()*span)).Round(time.Millisecond)
 	}
-	if hosts > 1 && rnd.Float64() >= atPrimary {
+	if hosts > 1 && rnd.Float64() >= primaryShare {
 		s.role = 1 + rnd.IntN(hosts-1)
 	}
-	if s.kind == strokePartition {
+	if s.kind == kindPartition {
 		s.ways = []string{bothWays, fromPrimary, toPrimary}[rnd.IntN(3)]
 	}
 	return s
 }
 
-// moment is the beginning or the end of a stroke.
-type moment struct {
+// planStep is the beginning or the end of a stroke.
+type planStep struct {
 	at     time.Duration
-	stroke int
+	fault  int
 	begins bool
 }
 
-// moments are those of a plan, in order.
-func moments(plan []stroke) []moment {
-	var ms []moment
+// planSteps are those of a plan, in order.
+func planSteps(plan []plannedFault) []planStep {
+	var steps []planStep
 	for i, s := range plan {
-		ms = append(ms, moment{s.at, i, true})
+		steps = append(steps, planStep{s.at, i, true})
 		if s.hold > 0 {
-			ms = append(ms, moment{s.end(), i, false})
+			steps = append(steps, planStep{s.end(), i, false})
 		}
 	}
-	slices.SortStableFunc(ms, func(a, b moment) int { return int(a.at - b.at) })
-	return ms
+	slices.SortStableFunc(steps, func(a, b planStep) int { return int(a.at - b.at) })
+	return steps
 }

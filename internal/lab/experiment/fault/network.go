@@ -10,23 +10,23 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 
-// cutOff makes standbys lag: for as long as lag nothing reaches them from the
+// lagStandbys makes standbys lag: for as long as lag nothing reaches them from the
 // primary, or it from them. began is zero when there is no lag.
-func (t *trial) cutOff(ctx context.Context, lag time.Duration, primary place.Host, standbys ...place.Host) (began time.Time, err error) {
+func (t *trial) lagStandbys(ctx context.Context, lag time.Duration, primary place.Host, standbys ...place.Host) (began time.Time, err error) {
 	if lag == 0 {
 		return began, nil
 	}
 	began = time.Now()
 	t.load.Collector.Mark(history.MarkFault)
 	for _, s := range standbys {
-		if err := eachWay(primary, s, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+		if err := inBothDirections(primary, s, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
 			return began, fmt.Errorf("partition %s: %w", s.Name(), err)
 		}
 	}
 	return began, t.load.Run(ctx, lag-time.Since(began))
 }
 
-func cutWays(ctx context.Context, ways any, primary, other place.Host) error {
+func cutLink(ctx context.Context, ways any, primary, other place.Host) error {
 	p, ok := primary.(place.Partitioner)
 	o, ok2 := other.(place.Partitioner)
 	if !ok || !ok2 {
@@ -41,17 +41,17 @@ func cutWays(ctx context.Context, ways any, primary, other place.Host) error {
 	return errors.Join(p.Cut(ctx, other), o.Cut(ctx, primary))
 }
 
-// healAll undoes every cut between a host and others.
-func healAll(ctx context.Context, h place.Host, others ...place.Host) error {
+// healPartitions undoes every cut between a host and others.
+func healPartitions(ctx context.Context, h place.Host, others ...place.Host) error {
 	for _, o := range others {
-		if err := eachWay(h, o, func(p place.Partitioner, to place.Host) error { return p.Heal(ctx, to) }); err != nil {
+		if err := inBothDirections(h, o, func(p place.Partitioner, to place.Host) error { return p.Heal(ctx, to) }); err != nil {
 			return fmt.Errorf("heal the partition of %s: %w", o.Name(), err)
 		}
 	}
 	return nil
 }
 
-func eachWay(a, b place.Host, do func(place.Partitioner, place.Host) error) error {
+func inBothDirections(a, b place.Host, do func(place.Partitioner, place.Host) error) error {
 	pa, ok := a.(place.Partitioner)
 	pb, ok2 := b.(place.Partitioner)
 	if !ok || !ok2 {

@@ -25,9 +25,9 @@ func partition() drill {
 	return drill{
 		name: "partition", about: "partition the primary in one or both directions, with or without a failover",
 		keys: []string{"hold", "ways", "promote", "targets"}, requires: []place.Capability{place.CanPartition},
-		groups: partitions, takes: lasting,
+		groups: partitionGroups, faultSeconds: holdSeconds,
 		fault: func(p experiment.Params) setup.Fault {
-			if p["target"] == aStandby {
+			if p["target"] == targetStandby {
 				return setup.StandbyPartition
 			}
 			if p["promote"] == true {
@@ -35,31 +35,31 @@ func partition() drill {
 			}
 			return setup.Partition
 		},
-		silent: true,
-		beside: func(p experiment.Params) bool { return p["drivers"] == 2 },
-		strike: strikePartition, mend: func(ctx context.Context, t *trial) (reading, error) {
-			if t.lost != nil {
-				return readReturned(ctx, t)
+		silent:       true,
+		secondDriver: func(p experiment.Params) bool { return p["drivers"] == 2 },
+		inject:       injectPartition, rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
+			if t.failedHost != nil {
+				return rereadFailedHost(ctx, t)
 			}
-			return rejoin(ctx, t)
+			return rejoinFormerPrimary(ctx, t)
 		},
 	}
 }
 
-// aStandby is the target of a partition that cuts off one.
-const aStandby = "standby"
+// targetStandby is the target of a partition that cuts off one.
+const targetStandby = "standby"
 
-func partitions(spec config.Experiment, on setup.Kind) []experiment.Params {
+func partitionGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, target := range spec.Targets {
-		if target == aStandby {
+		if target == targetStandby {
 			if on.Standbys > 1 { // with one alone the primary would be as cut off as it
 				gs = append(gs, experiment.Params{"hold_s": spec.Hold, "target": target, "drivers": 1})
 			}
 			continue
 		}
 		for _, w := range spec.Ways {
-			for _, p := range promoting(spec, on, experiment.Params{"ways": w}) {
+			for _, p := range promoteGroups(spec, on, experiment.Params{"ways": w}) {
 				p["drivers"] = 1
 				if on.Standbys == 0 || p["promote"] == true {
 					p["drivers"] = 2
@@ -71,25 +71,25 @@ func partitions(spec config.Experiment, on setup.Kind) []experiment.Params {
 	return gs
 }
 
-// cutStandby cuts one standby off from the other hosts of the setup: the one that
+// partitionStandby cuts one standby off from the other hosts of the setup: the one that
 // commits wait for, where there is one such.
-func (t *trial) cutStandby(ctx context.Context) error {
+func (t *trial) partitionStandby(ctx context.Context) error {
 	standbys := t.cluster.Standbys()
 	off, others := standbys[0], append([]place.Host{t.cluster.Primary()}, standbys[1:]...)
 	began := time.Now()
 	for _, o := range others {
-		if err := cutWays(ctx, bothWays, off, o); err != nil {
+		if err := cutLink(ctx, bothWays, off, o); err != nil {
 			return fmt.Errorf("partition %s from %s: %w", off.Name(), o.Name(), err)
 		}
 	}
-	t.struck(began, time.Now())
-	t.lost = off
-	return t.while(ctx, "a standby is partitioned", func() error { return healAll(ctx, off, others...) })
+	t.markInjected(began, time.Now())
+	t.failedHost = off
+	return t.holdFault(ctx, "a standby is partitioned", func() error { return healPartitions(ctx, off, others...) })
 }
 
-func strikePartition(ctx context.Context, t *trial) error {
-	if t.env.Params["target"] == aStandby {
-		return t.cutStandby(ctx)
+func injectPartition(ctx context.Context, t *trial) error {
+	if t.env.Params["target"] == targetStandby {
+		return t.partitionStandby(ctx)
 	}
 	primary := t.cluster.Primary()
 	others, err := t.partitionPeers()
@@ -98,12 +98,12 @@ func strikePartition(ctx context.Context, t *trial) error {
 	}
 	began := time.Now()
 	for _, o := range others {
-		if err := cutWays(ctx, t.env.Params["ways"], primary, o); err != nil {
+		if err := cutLink(ctx, t.env.Params["ways"], primary, o); err != nil {
 			return fmt.Errorf("partition %s from %s: %w", primary.Name(), o.Name(), err)
 		}
 	}
-	t.struck(began, time.Now())
-	return t.while(ctx, "the primary is partitioned", func() error { return healAll(ctx, primary, others...) })
+	t.markInjected(began, time.Now())
+	return t.holdFault(ctx, "the primary is partitioned", func() error { return healPartitions(ctx, primary, others...) })
 }
 
 // partitionPeers returns the hosts that a partition cuts the primary off from.

@@ -9,31 +9,31 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// postgresAlone is the target of a loss of standbys whose servers die, their
+// targetPostgres is the target of a loss of standbys whose servers die, their
 // hosts and agents alive.
-const postgresAlone = "postgres"
+const targetPostgres = "postgres"
 
 // postgresKill kills the primary's postmaster: its host lives, and so does an
 // agent where there is one. Of a plain setup the operator's script starts it again.
 func postgresKill() drill {
 	return drill{
 		name: "postgres-kill", about: "kill the primary's postmaster with SIGKILL",
-		groups: once, takes: func(experiment.Params) float64 { return 3 },
+		groups: singleGroup, faultSeconds: func(experiment.Params) float64 { return 3 },
 		fault: func(experiment.Params) setup.Fault { return setup.PostgresKill },
-		strike: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) error {
 			primary := t.cluster.Primary()
 			began := time.Now()
 			if err := t.killServer(ctx, primary); err != nil {
 				return err
 			}
-			t.struck(began, time.Now())
-			t.span("the primary's postmaster is killed", began, t.now().confirmed)
-			if err := t.revived(ctx); err != nil {
+			t.markInjected(began, time.Now())
+			t.addEvent("the primary's postmaster is killed", began, t.current().confirmed)
+			if err := t.recoverFromCrash(ctx); err != nil {
 				return err
 			}
-			return t.writeOn(ctx)
+			return t.awaitWrites(ctx)
 		},
-		mend: rejoin,
+		rejoin: rejoinFormerPrimary,
 	}
 }
 
@@ -42,7 +42,7 @@ func (t *trial) killServer(ctx context.Context, h place.Host) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := t.env.Within(ctx, lookEvery)
+	ctx, cancel := t.env.Within(ctx, stepTimeout)
 	defer cancel()
 	return k.Kill(ctx, h)
 }

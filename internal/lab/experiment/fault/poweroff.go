@@ -16,15 +16,15 @@ func powerOff() drill {
 	return drill{
 		name: "power-off", about: "cut the primary's power",
 		keys:   []string{"lag_ms", "interval_ms", "size_mb"},
-		groups: lagging, takes: func(p experiment.Params) float64 { return float64(p["lag_ms"].(int)) / 1000 },
+		groups: lagGroups, faultSeconds: func(p experiment.Params) float64 { return float64(p["lag_ms"].(int)) / 1000 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostPower }, power: true, silent: true,
-		strike: func(ctx context.Context, t *trial) error { return t.primaryOff(ctx, nil) },
-		mend:   rejoin,
+		inject: func(ctx context.Context, t *trial) error { return t.powerOffPrimary(ctx, nil) },
+		rejoin: rejoinFormerPrimary,
 	}
 }
 
-// lagging has a group for each time that standbys are cut off before.
-func lagging(spec config.Experiment, on setup.Kind) []experiment.Params {
+// lagGroups has a group for each time that standbys are cut off before.
+func lagGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, lag := range spec.LagMs {
 		if lag > 0 && on.Standbys == 0 && !on.Volume.Mirrored() {
@@ -35,19 +35,19 @@ func lagging(spec config.Experiment, on setup.Kind) []experiment.Params {
 	return gs
 }
 
-// primaryOff cuts the primary's power, does with its host what is to be done
+// powerOffPrimary cuts the primary's power, does with its host what is to be done
 // then, and brings the setup back.
-func (t *trial) primaryOff(ctx context.Context, then func(place.Host) error) error {
-	if err := t.randomPhase(ctx); err != nil {
+func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error) error {
+	if err := t.randomDelay(ctx); err != nil {
 		return err
 	}
 	primary := t.cluster.Primary()
-	lag := time.Duration(t.num("lag_ms")) * time.Millisecond
+	lag := time.Duration(t.param("lag_ms")) * time.Millisecond
 	replicas := t.cluster.Standbys()
 	if mirrored, ok := primary.(place.Mirrored); ok {
 		replicas = slices.Concat(replicas, mirrored.Mirrors())
 	}
-	lagBegan, err := t.cutOff(ctx, lag, primary, replicas...)
+	lagBegan, err := t.lagStandbys(ctx, lag, primary, replicas...)
 	if err != nil {
 		return err
 	}
@@ -55,21 +55,21 @@ func (t *trial) primaryOff(ctx context.Context, then func(place.Host) error) err
 	if err != nil {
 		return err
 	}
-	t.struck(began, confirmed)
-	t.span("standbys partitioned from the primary", lagBegan, began)
-	t.span("power cut on the primary", began, confirmed)
+	t.markInjected(began, confirmed)
+	t.addEvent("standbys partitioned from the primary", lagBegan, began)
+	t.addEvent("power cut on the primary", began, confirmed)
 	if then != nil {
 		if err := then(primary); err != nil {
 			return err
 		}
 	}
 	if lag > 0 {
-		if err := healAll(ctx, primary, replicas...); err != nil {
+		if err := healPartitions(ctx, primary, replicas...); err != nil {
 			return err
 		}
 	}
-	if err := t.recover(ctx, t.cluster.Recover); err != nil {
+	if err := t.restoreService(ctx, t.cluster.Recover); err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }

@@ -11,67 +11,67 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// reading is what is read a second time.
-type reading struct {
-	again bool
-	on    place.Host // the primary if nil
+// secondRead is what is read a second time.
+type secondRead struct {
+	enabled bool
+	host    place.Host // the primary if nil
 }
 
-func (t *trial) mend(ctx context.Context) (reading, error) {
-	if t.drill.mend == nil {
-		return reading{}, nil
+func (t *trial) rejoin(ctx context.Context) (secondRead, error) {
+	if t.drill.rejoin == nil {
+		return secondRead{}, nil
 	}
-	return t.drill.mend(ctx, t)
+	return t.drill.rejoin(ctx, t)
 }
 
-// rejoin is the mending of a drill after which a standby may have been promoted.
-func rejoin(ctx context.Context, t *trial) (reading, error) {
-	if t.now().recovered.Promoted.IsZero() {
-		return reading{}, nil
+// rejoinFormerPrimary is the mending of a drill after which a standby may have been promoted.
+func rejoinFormerPrimary(ctx context.Context, t *trial) (secondRead, error) {
+	if t.current().recovered.Promoted.IsZero() {
+		return secondRead{}, nil
 	}
-	return t.allBack(ctx, "the former primary rejoins")
+	return t.rejoinAll(ctx, "the former primary rejoins")
 }
 
-// allBack brings everybody back who was away. A copy that was rewound or made anew is
+// rejoinAll brings everybody back who was away. A copy that was rewound or made anew is
 // what is to be trusted next, so a standby is read, not the primary again: the seed
 // says which, so that over several cells each gets its turn.
-func (t *trial) allBack(ctx context.Context, what string) (reading, error) {
-	err := t.bring(ctx, what, t.cluster.Rejoin)
-	r := reading{again: true}
+func (t *trial) rejoinAll(ctx context.Context, what string) (secondRead, error) {
+	err := t.rejoinMember(ctx, what, t.cluster.Rejoin)
+	r := secondRead{enabled: true}
 	_, readable := t.cluster.(setup.MemberReader)
 	if s := t.cluster.Standbys(); readable && len(s) > 0 {
-		r.on = s[t.env.Seed%uint64(len(s))]
+		r.host = s[t.env.Seed%uint64(len(s))]
 	}
 	return r, err
 }
 
-// readReturned has the standby read that was away: that it streams again says
+// rereadFailedHost has the standby read that was away: that it streams again says
 // nothing of what it holds.
-func readReturned(_ context.Context, t *trial) (reading, error) {
-	return reading{again: t.lost != nil, on: t.lost}, nil
+func rereadFailedHost(_ context.Context, t *trial) (secondRead, error) {
+	return secondRead{enabled: t.failedHost != nil, host: t.failedHost}, nil
 }
 
-// bring brings somebody back who was away.
-func (t *trial) bring(ctx context.Context, what string, how func(context.Context) (setup.Recovery, error)) error {
-	s, began := t.now(), time.Now()
-	if s.backBegan.IsZero() {
-		s.backBegan = began
+// rejoinMember brings somebody back who was away.
+func (t *trial) rejoinMember(ctx context.Context, what string, how func(context.Context) (setup.Recovery, error)) error {
+	s, began := t.current(), time.Now()
+	if s.rejoinBegan.IsZero() {
+		s.rejoinBegan = began
 	}
 	// One that heals itself has been at it since the fault ended, unless its host waited for this.
 	_, heals := t.cluster.(setup.Healing)
-	s.timed = s.timed || !heals || slices.ContainsFunc(t.env.Hosts(), func(h place.Host) bool { return !setup.Powered(h) })
+	s.rejoinTimed = s.rejoinTimed || !heals || slices.ContainsFunc(t.env.Hosts(), func(h place.Host) bool { return !setup.Powered(h) })
 	rec, err := how(ctx)
-	t.record(rec)
+	t.addRecovery(rec)
 	if (errors.Is(err, setup.ErrNotWhole) || errors.Is(err, setup.ErrNoStart)) && ctx.Err() == nil {
 		// It takes writes, and somebody stays away: a finding, no error.
-		t.notWhole = err
+		t.rejoinErr = err
 		t.env.Trace("%s: %v", what, err)
-		t.span(what+" (failed)", began, time.Now())
+		t.addEvent(what+" (failed)", began, time.Now())
 		return nil
 	} else if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	s.back = rec
-	t.span(what, began, rec.Done)
+	s.rejoined = rec
+	t.addEvent(what, began, rec.Done)
 	return nil
 }

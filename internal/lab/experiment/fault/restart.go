@@ -13,33 +13,33 @@ import (
 func restart() drill {
 	return drill{
 		name: "restart", about: "restart the primary cleanly",
-		groups: operated, takes: func(experiment.Params) float64 { return 1 },
+		groups: restartGroups, faultSeconds: func(experiment.Params) float64 { return 1 },
 		fault: func(experiment.Params) setup.Fault { return setup.Restart },
-		strike: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) error {
 			o, err := experiment.As[setup.Restarter](t.env)
 			if err != nil {
 				return err
 			}
 			began := time.Now()
-			err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+			err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
 				stopped, rec, err := o.Restart(ctx)
 				if !stopped.IsZero() {
-					t.struck(began, stopped)
-					t.span("the primary shuts down", began, stopped)
-					t.span("the primary starts", stopped, rec.Done)
+					t.markInjected(began, stopped)
+					t.addEvent("the primary shuts down", began, stopped)
+					t.addEvent("the primary starts", stopped, rec.Done)
 				}
 				return rec, err
 			})
 			if err != nil {
 				return err
 			}
-			return t.writeOn(ctx)
+			return t.awaitWrites(ctx)
 		},
 	}
 }
 
-// operated is once, except for a failover manager that offers no restart.
-func operated(_ config.Experiment, on setup.Kind) []experiment.Params {
+// restartGroups is once, except for a failover manager that offers no restart.
+func restartGroups(_ config.Experiment, on setup.Kind) []experiment.Params {
 	if on.Heals > 0 && !setup.Implements[setup.Restarter](on) {
 		return nil
 	}

@@ -23,35 +23,35 @@ func resyncFailure() drill {
 			}
 			return []experiment.Params{{}}
 		},
-		takes: func(experiment.Params) float64 { return 60 },
-		fault: func(experiment.Params) setup.Fault { return setup.ResyncFailure }, power: true, silent: true,
-		strike: func(ctx context.Context, t *trial) error { return t.offDuringResync(ctx) },
-		mend: func(ctx context.Context, t *trial) (reading, error) {
-			return t.allBack(ctx, "the resync completes")
+		faultSeconds: func(experiment.Params) float64 { return 60 },
+		fault:        func(experiment.Params) setup.Fault { return setup.ResyncFailure }, power: true, silent: true,
+		inject: func(ctx context.Context, t *trial) error { return t.powerOffDuringResync(ctx) },
+		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
+			return t.rejoinAll(ctx, "the resync completes")
 		},
 	}
 }
 
-func (t *trial) offDuringResync(ctx context.Context) error {
+func (t *trial) powerOffDuringResync(ctx context.Context) error {
 	first := t.cluster.Primary()
-	if err := t.primaryOff(ctx, nil); err != nil || t.gone() || t.mute {
+	if err := t.powerOffPrimary(ctx, nil); err != nil || t.unrecovered() || t.writesStopped {
 		return err
 	}
 	source := t.cluster.Primary()
 	if err := startResync(ctx, source, first); err != nil {
 		return fmt.Errorf("start a resync: %w", err)
 	}
-	t.span("the former primary is resynchronising", time.Now(), time.Time{})
-	t.strikes = append(t.strikes, &strike{})
-	if err := t.primaryOff(ctx, nil); err != nil || t.gone() {
+	t.addEvent("the former primary is resynchronising", time.Now(), time.Time{})
+	t.injections = append(t.injections, &injection{})
+	if err := t.powerOffPrimary(ctx, nil); err != nil || t.unrecovered() {
 		return err
 	}
-	t.extra["promotion_refused"] = 0
+	t.metrics["promotion_refused"] = 0
 	if t.cluster.Primary() == source {
-		t.extra["promotion_refused"] = 1
+		t.metrics["promotion_refused"] = 1
 	}
-	t.extra["second_recovery_ms"] = experiment.Millis(t.now().recovered.Done.Sub(t.now().began))
-	t.strikes[0].recovered.How = "after a failover and a second power cut, " + t.now().recovered.How
+	t.metrics["second_recovery_ms"] = experiment.Millis(t.current().recovered.Done.Sub(t.current().began))
+	t.injections[0].recovered.How = "after a failover and a second power cut, " + t.current().recovered.How
 	return nil
 }
 

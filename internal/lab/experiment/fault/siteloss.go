@@ -17,52 +17,52 @@ func siteLoss() drill {
 		name: result.SiteLoss, about: "lose all hosts, then restore from the bucket alone",
 		requires: []place.Capability{place.CanPartition},
 		groups:   archiveGroups, archive: true,
-		takes: func(p experiment.Params) float64 {
+		faultSeconds: func(p experiment.Params) float64 {
 			interval, _ := result.Number(p["interval_ms"])
 			return experiment.ArchiveDeploySeconds + interval/2000
 		},
 		fault: func(experiment.Params) setup.Fault { return setup.SiteLost }, power: true, silent: true,
-		strike: loseSite,
+		inject: injectSiteLoss,
 	}
 }
 
-func loseSite(ctx context.Context, t *trial) error {
+func injectSiteLoss(ctx context.Context, t *trial) error {
 	a, err := experiment.As[setup.Archiving](t.env)
 	if err != nil {
 		return err
 	}
-	if err := t.randomPhase(ctx); err != nil {
+	if err := t.randomDelay(ctx); err != nil {
 		return err
 	}
-	began, confirmed, err := cutAll(ctx, t.env.Hosts())
+	began, confirmed, err := cutPowerOfAll(ctx, t.env.Hosts())
 	if err != nil {
 		return err
 	}
-	t.struck(began, confirmed)
-	t.span("all hosts lost", began, confirmed)
+	t.markInjected(began, confirmed)
+	t.addEvent("all hosts lost", began, confirmed)
 	used, err := a.Usage(ctx)
 	if err != nil {
 		return err
 	}
-	t.extra = map[string]float64{
+	t.metrics = map[string]float64{
 		"bucket_bytes": float64(used.Bytes), "requests": float64(used.Requests),
 		"requests_per_min": float64(used.Requests) / began.Sub(used.Since).Minutes(),
 	}
-	err = t.recover(ctx, func(ctx context.Context) (setup.Recovery, error) {
+	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
 		// The driver's connection attempts would slow down a tool that recovers on the public port.
 		spare := a.ArchiveEnv().Spare
-		if err := eachWay(spare, t.env.Client, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+		if err := inBothDirections(spare, t.env.Client, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
 			return setup.Recovery{}, err
 		}
 		took, err := a.Restore(ctx)
-		if err := cmp.Or(healAll(ctx, spare, t.env.Client), err); err != nil {
+		if err := cmp.Or(healPartitions(ctx, spare, t.env.Client), err); err != nil {
 			return setup.Recovery{}, err
 		}
-		t.extra["restore_ms"] = experiment.Millis(took)
+		t.metrics["restore_ms"] = experiment.Millis(took)
 		return setup.Recovery{How: "restored from the bucket on a spare host", Operator: true, Done: time.Now()}, nil
 	})
 	if err != nil {
 		return err
 	}
-	return t.writeOn(ctx)
+	return t.awaitWrites(ctx)
 }

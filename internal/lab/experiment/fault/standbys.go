@@ -27,7 +27,7 @@ func loseStandbys() drill {
 				for _, n := range spec.Standbys {
 					switch {
 					case n > on.Standbys:
-					case target != postgresAlone:
+					case target != targetPostgres:
 						gs = append(gs, experiment.Params{"standbys": n, "hold_s": spec.Hold})
 					case on.Heals > 0:
 						gs = append(gs, experiment.Params{"standbys": n, "hold_s": spec.Hold, "target": target})
@@ -36,21 +36,21 @@ func loseStandbys() drill {
 			}
 			return gs
 		},
-		takes: func(p experiment.Params) float64 { return p["hold_s"].(float64) + 2 },
+		faultSeconds: func(p experiment.Params) float64 { return p["hold_s"].(float64) + 2 },
 		fault: func(p experiment.Params) setup.Fault {
-			if p["target"] == postgresAlone {
+			if p["target"] == targetPostgres {
 				return setup.StandbyPostgres
 			}
 			return setup.StandbyPower
 		},
 		power: true, silent: true,
-		strike: func(ctx context.Context, t *trial) error {
-			if t.env.Params["target"] == postgresAlone {
-				return t.standbysKilled(ctx, int(t.num("standbys")), experiment.Seconds(t.num("hold_s")))
+		inject: func(ctx context.Context, t *trial) error {
+			if t.env.Params["target"] == targetPostgres {
+				return t.killStandbys(ctx, int(t.param("standbys")), experiment.Seconds(t.param("hold_s")))
 			}
-			return t.standbysOff(ctx, int(t.num("standbys")), experiment.Seconds(t.num("hold_s")))
+			return t.powerOffStandbys(ctx, int(t.param("standbys")), experiment.Seconds(t.param("hold_s")))
 		},
-		mend: readReturned,
+		rejoin: rereadFailedHost,
 	}
 }
 
@@ -64,16 +64,16 @@ func standbyPowerOff() drill {
 			}
 			return []experiment.Params{{}}
 		},
-		takes: func(experiment.Params) float64 { return 2 },
-		fault: func(experiment.Params) setup.Fault { return setup.StandbyPower }, power: true, silent: true,
-		strike: func(ctx context.Context, t *trial) error { return t.standbysOff(ctx, 1, 0) },
-		mend:   readReturned,
+		faultSeconds: func(experiment.Params) float64 { return 2 },
+		fault:        func(experiment.Params) setup.Fault { return setup.StandbyPower }, power: true, silent: true,
+		inject: func(ctx context.Context, t *trial) error { return t.powerOffStandbys(ctx, 1, 0) },
+		rejoin: rereadFailedHost,
 	}
 }
 
-// standbysOff cuts the power of the first n standbys, leaves it off for hold
+// powerOffStandbys cuts the power of the first n standbys, leaves it off for hold
 // after the last one's, and brings them back. The last loss is the fault.
-func (t *trial) standbysOff(ctx context.Context, n int, hold time.Duration) error {
+func (t *trial) powerOffStandbys(ctx context.Context, n int, hold time.Duration) error {
 	o, err := experiment.As[setup.Returner](t.env)
 	if err != nil {
 		return err
@@ -92,48 +92,48 @@ func (t *trial) standbysOff(ctx context.Context, n int, hold time.Duration) erro
 		if i < n-1 {
 			t.load.Collector.MarkAt(began, history.MarkFault)
 		} else {
-			t.struck(began, confirmed)
+			t.markInjected(began, confirmed)
 		}
-		t.span(fmt.Sprintf("power cut on standby %d", i+1), began, confirmed)
+		t.addEvent(fmt.Sprintf("power cut on standby %d", i+1), began, confirmed)
 	}
 	if hold > 0 {
 		if err := t.load.Run(ctx, hold); err != nil {
 			return err
 		}
 		t.recordReadLevels(ctx)
-		t.now().until = time.Now()
-		t.span(fmt.Sprintf("without %s", counted(n)), t.now().confirmed, t.now().until)
+		t.current().until = time.Now()
+		t.addEvent(fmt.Sprintf("without %s", countStandbys(n)), t.current().confirmed, t.current().until)
 	}
 	for i, h := range away {
 		what := fmt.Sprintf("standby %d rejoins", i+1)
-		err := t.bring(ctx, what, func(ctx context.Context) (setup.Recovery, error) { return o.Return(ctx, h) })
+		err := t.rejoinMember(ctx, what, func(ctx context.Context) (setup.Recovery, error) { return o.Return(ctx, h) })
 		if err != nil {
 			return err
 		}
 	}
-	t.lost = away[n-1]
-	return t.writeOn(ctx)
+	t.failedHost = away[n-1]
+	return t.awaitWrites(ctx)
 }
 
 // recordReadLevels adds read_LEVEL_answered, 1 or 0, for a setup that has such levels.
 func (t *trial) recordReadLevels(ctx context.Context) {
 	if r, ok := t.env.System.(setup.LevelReader); ok {
 		for level, answered := range r.ReadLevels(ctx) {
-			t.extra["read_"+level+"_answered"] = map[bool]float64{true: 1}[answered]
+			t.metrics["read_"+level+"_answered"] = map[bool]float64{true: 1}[answered]
 		}
 	}
 }
 
-func counted(standbys int) string {
+func countStandbys(standbys int) string {
 	if standbys == 1 {
 		return "one standby"
 	}
 	return fmt.Sprintf("%d standbys", standbys)
 }
 
-// standbysKilled keeps the servers of the first n standbys dead for hold, whoever
+// killStandbys keeps the servers of the first n standbys dead for hold, whoever
 // starts them again.
-func (t *trial) standbysKilled(ctx context.Context, n int, hold time.Duration) (err error) {
+func (t *trial) killStandbys(ctx context.Context, n int, hold time.Duration) (err error) {
 	fencer, err := experiment.As[setup.Fencer](t.env)
 	if err != nil {
 		return err
@@ -157,21 +157,21 @@ func (t *trial) standbysKilled(ctx context.Context, n int, hold time.Duration) (
 		}
 		releases = append(releases, release)
 	}
-	t.struck(began, time.Now())
-	if err := t.looking(ctx, hold, false); err != nil {
+	t.markInjected(began, time.Now())
+	if err := t.runLoadWatchingFailover(ctx, hold, false); err != nil {
 		return err
 	}
 	if err := end(); err != nil {
 		return err
 	}
-	t.now().until = time.Now()
-	t.span(fmt.Sprintf("Postgres is kept down on %s", counted(n)), began, t.now().until)
+	t.current().until = time.Now()
+	t.addEvent(fmt.Sprintf("Postgres is kept down on %s", countStandbys(n)), began, t.current().until)
 	if err := t.settle(ctx); err != nil {
 		return err
 	}
-	if err := t.writeOn(ctx); err != nil || t.gone() {
+	if err := t.awaitWrites(ctx); err != nil || t.unrecovered() {
 		return err
 	}
-	t.lost = away[n-1]
-	return t.bring(ctx, "the standbys rejoin", t.cluster.Rejoin)
+	t.failedHost = away[n-1]
+	return t.rejoinMember(ctx, "the standbys rejoin", t.cluster.Rejoin)
 }

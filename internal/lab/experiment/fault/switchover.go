@@ -13,25 +13,25 @@ import (
 func switchover() drill {
 	return drill{
 		name: "switchover", about: "run a planned switchover",
-		groups: healingOnly, takes: func(experiment.Params) float64 { return 5 },
+		groups: failoverGroup, faultSeconds: func(experiment.Params) float64 { return 5 },
 		fault: func(experiment.Params) setup.Fault { return setup.Switchover },
-		strike: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) error {
 			s, ok := t.cluster.(setup.Switcher)
 			if !ok {
 				return fmt.Errorf("setup %s cannot switch over", t.env.Kind.Name)
 			}
 			now := time.Now()
-			t.struck(now, now)
-			t.span("switchover requested", now, time.Time{})
-			err := t.recover(ctx, s.Switchover)
-			if err == nil && t.notTaken != nil {
+			t.markInjected(now, now)
+			t.addEvent("switchover requested", now, time.Time{})
+			err := t.restoreService(ctx, s.Switchover)
+			if err == nil && t.failoverErr != nil {
 				err = t.settle(ctx) // whoever is the primary now
 			}
 			if err != nil {
 				return err
 			}
-			return t.writeOn(ctx)
+			return t.awaitWrites(ctx)
 		},
-		mend: rejoin,
+		rejoin: rejoinFormerPrimary,
 	}
 }

@@ -11,59 +11,59 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// span is what happened, for the timeline; until is zero for a moment.
-type span struct {
+// timelineEvent is what happened, for the timeline; until is zero for a moment.
+type timelineEvent struct {
 	what        string
 	from, until time.Time
 	kind        result.EventKind // EventFirstAck takes its time from the history
-	strike      int
+	faultNumber int
 }
 
-// span adds to the timeline what did happen.
-func (t *trial) span(what string, from, until time.Time) {
+// addEvent adds to the timeline what did happen.
+func (t *trial) addEvent(what string, from, until time.Time) {
 	if !from.IsZero() {
-		t.spans = append(t.spans, span{what: what, from: from, until: until, strike: len(t.strikes)})
+		t.events = append(t.events, timelineEvent{what: what, from: from, until: until, faultNumber: len(t.injections)})
 	}
 }
 
-// promoted adds a promotion to the timeline, unless at is zero.
-func (t *trial) promoted(at time.Time) {
+// addPromotion adds a promotion to the timeline, unless at is zero.
+func (t *trial) addPromotion(at time.Time) {
 	if !at.IsZero() {
-		t.spans = append(t.spans, span{what: "a standby was promoted", kind: result.EventPromoted, from: at, strike: len(t.strikes)})
+		t.events = append(t.events, timelineEvent{what: "a standby was promoted", kind: result.EventPromoted, from: at, faultNumber: len(t.injections)})
 	}
 }
 
-// record adds a recovery's events to the timeline, and its metrics if it follows the first fault.
-func (t *trial) record(rec setup.Recovery) {
+// addRecovery adds a recovery's events to the timeline, and its metrics if it follows the first fault.
+func (t *trial) addRecovery(rec setup.Recovery) {
 	for _, e := range rec.Events {
 		if !e.At.IsZero() {
-			t.spans = append(t.spans, span{what: e.What, kind: e.Kind, from: e.At, until: e.Until, strike: len(t.strikes)})
+			t.events = append(t.events, timelineEvent{what: e.What, kind: e.Kind, from: e.At, until: e.Until, faultNumber: len(t.injections)})
 		}
 	}
-	if len(t.strikes) == 1 {
-		maps.Copy(t.extra, rec.Metrics)
+	if len(t.injections) == 1 {
+		maps.Copy(t.metrics, rec.Metrics)
 	}
 }
 
-func (t *trial) timeline(cell *result.Cell, seen []watched) {
-	zero := t.strikes[0].began
-	for _, s := range t.spans {
+func (t *trial) addEvents(cell *result.Cell, seen []windowAcks) {
+	zero := t.injections[0].began
+	for _, s := range t.events {
 		e := result.Event{What: s.what, Kind: s.kind}
 		switch {
-		case s.kind == result.EventFirstAck && s.strike == 1:
+		case s.kind == result.EventFirstAck && s.faultNumber == 1:
 			v, ok := cell.Metrics["first_ack_ms"]
 			if !ok {
 				continue
 			}
 			e.AtMs = v
 		case s.kind == result.EventFirstAck:
-			at := seen[s.strike-1].firstAck
+			at := seen[s.faultNumber-1].firstAck
 			if at < 0 {
 				continue
 			}
 			e.AtMs = experiment.Millis(at - t.load.Collector.Since(zero))
 		default:
-			if s.from.Equal(t.strikes[s.strike-1].began) {
+			if s.from.Equal(t.injections[s.faultNumber-1].began) {
 				e.Kind = result.EventFault
 			}
 			e.AtMs = experiment.Millis(s.from.Sub(zero))
@@ -71,9 +71,9 @@ func (t *trial) timeline(cell *result.Cell, seen []watched) {
 				e.UntilMs = experiment.Millis(s.until.Sub(zero))
 			}
 		}
-		if s.strike > 1 {
-			e.Fault = s.strike
-			e.What += fmt.Sprintf(" (fault %d)", s.strike)
+		if s.faultNumber > 1 {
+			e.Fault = s.faultNumber
+			e.What += fmt.Sprintf(" (fault %d)", s.faultNumber)
 		}
 		cell.Events = append(cell.Events, e)
 	}

@@ -190,8 +190,8 @@ func (a *actor) write(t *testing.T, cfg driver.Config) {
 	}
 }
 
-// strike has a drill strike the setup under load, and judges it.
-func (a *actor) strike(t *testing.T, d drill, p experiment.Params) (*result.Cell, error) {
+// runTrial has a drill strike the setup under load, and judges it.
+func (a *actor) runTrial(t *testing.T, d drill, p experiment.Params) (*result.Cell, error) {
 	t.Helper()
 	dir := t.TempDir()
 	mkdir(t, dir, "histories")
@@ -200,10 +200,10 @@ func (a *actor) strike(t *testing.T, d drill, p experiment.Params) (*result.Cell
 	}
 	p["after_s"] = 0.1
 	tr := &trial{
-		drill: d, cluster: a, strikes: []*strike{{}},
-		env:      experiment.Env{System: a, Dir: dir, Key: "1", Params: p, Trace: t.Logf, Live: func(string) {}, Client: clientHost{t: t, actor: a}, Kind: setup.Kind{Name: "actor"}},
-		patience: 200 * time.Millisecond,
-		extra:    map[string]float64{},
+		drill: d, cluster: a, injections: []*injection{{}},
+		env:           experiment.Env{System: a, Dir: dir, Key: "1", Params: p, Trace: t.Logf, Live: func(string) {}, Client: clientHost{t: t, actor: a}, Kind: setup.Kind{Name: "actor"}},
+		resumeTimeout: 200 * time.Millisecond,
+		metrics:       map[string]float64{},
 	}
 	ctx := t.Context()
 	var err error
@@ -213,9 +213,9 @@ func (a *actor) strike(t *testing.T, d drill, p experiment.Params) (*result.Cell
 	if err := tr.load.Collector.WaitAcks(ctx, 10); err != nil {
 		t.Fatal(err)
 	}
-	err = d.strike(ctx, tr)
+	err = d.inject(ctx, tr)
 	if err == nil {
-		err = tr.survivors(ctx)
+		err = tr.readSurvivors(ctx)
 	}
 	err = errors.Join(err, tr.load.Stop(ctx))
 	cells, err := tr.outcome(err)
@@ -245,7 +245,7 @@ func TestVerdictsOfFailures(t *testing.T) {
 		}
 	}
 	loses := func(int, int) (int, error) { return 4, nil } // the first three writes
-	held := experiment.Params{"hold_s": 0.05, "promote": true, "target": agentAlone}
+	held := experiment.Params{"hold_s": 0.05, "promote": true, "target": targetAgent}
 	for _, c := range []struct {
 		name    string
 		a       *actor
@@ -263,7 +263,7 @@ func TestVerdictsOfFailures(t *testing.T) {
 		{"the ledger is gone", &actor{read: from(2, setup.ErrDataUnreadable)}, powerOff(), experiment.Params{}, result.Broken, "all", "no_survivors not_writable", "cannot be read", true},
 		{"corruption breaks any promise", &actor{lose: result.LoseUnbounded, read: from(1, setup.ErrDataUnreadable)}, powerOff(), experiment.Params{}, result.Broken, "all", "no_survivors not_writable", "corrupt", true},
 		{"it never came back", &actor{takeOver: gone}, powerOff(), experiment.Params{}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
-		{"no successor came", &actor{takeOver: gone}, doubleFailure(), experiment.Params{"hold_s": 0.05, "target": theSuccessor}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
+		{"no successor came", &actor{takeOver: gone}, doubleFailure(), experiment.Params{"hold_s": 0.05, "target": targetSuccessor}, result.Broken, "all", "no_survivors not_writable", "did not recover", true},
 		{"the lab fails after a loss was read", &actor{read: loses, rejoin: lab}, powerOff(), experiment.Params{}, result.Broken, "some", "", "Then the lab itself failed", true},
 		{"the lab fails before anything was lost", &actor{rejoin: lab}, powerOff(), experiment.Params{}, "", "", "", "no space left", false},
 		{"the lab fails to read", &actor{read: from(1, lab)}, powerOff(), experiment.Params{}, "", "", "", "no space left", false},
@@ -273,7 +273,7 @@ func TestVerdictsOfFailures(t *testing.T) {
 		{"somebody stays away", &actor{rejoin: setup.ErrNotWhole}, powerOff(), experiment.Params{}, result.Held, "none", "not_rejoined", "survived", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cell, err := c.a.strike(t, c.d, c.p)
+			cell, err := c.a.runTrial(t, c.d, c.p)
 			if c.verdict == "" {
 				if cell != nil || err == nil || !strings.Contains(err.Error(), c.why) {
 					t.Errorf("%+v, %v", cell, err)
@@ -307,10 +307,10 @@ func TestVerdictsOfFailures(t *testing.T) {
 func TestRestoreThatTimesOutBreaksAnyPromise(t *testing.T) {
 	for _, bucket := range []bool{false, true} {
 		tr := &trial{env: experiment.Env{Kind: setup.Kind{Bucket: bucket}, Trace: t.Logf}}
-		tr.strikes, tr.extra = []*strike{{}}, map[string]float64{}
-		err := tr.recover(t.Context(), func(context.Context) (setup.Recovery, error) { return setup.Recovery{}, setup.ErrNoStart })
-		if err != nil || tr.found.Corrupt != bucket {
-			t.Errorf("with a bucket %t: unreadable %t, %v", bucket, tr.found.Corrupt, err)
+		tr.injections, tr.metrics = []*injection{{}}, map[string]float64{}
+		err := tr.restoreService(t.Context(), func(context.Context) (setup.Recovery, error) { return setup.Recovery{}, setup.ErrNoStart })
+		if err != nil || tr.survivors.Corrupt != bucket {
+			t.Errorf("with a bucket %t: unreadable %t, %v", bucket, tr.survivors.Corrupt, err)
 		}
 	}
 }
