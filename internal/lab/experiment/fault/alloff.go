@@ -42,10 +42,10 @@ func allOff() drill {
 	}
 }
 
-func injectAllOff(ctx context.Context, t *trial) error {
+func injectAllOff(ctx context.Context, t *trial) (recoveryStep, error) {
 	o, err := experiment.As[setup.ColdStarter](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	primary, standbys := t.cluster.Primary(), t.cluster.Standbys()
 	var stalest place.Host
@@ -55,30 +55,26 @@ func injectAllOff(ctx context.Context, t *trial) error {
 	}
 	if len(standbys) > 1 { // a single one that hears nothing would only hold the writes up
 		if staleBegan, err = t.lagStandbys(ctx, stalestLag, primary, stalest); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	all := append([]place.Host{primary}, standbys...)
 	began, confirmed, err := cutPowerOfAll(ctx, all)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, confirmed)
 	t.addEvent("one standby partitioned from the primary", staleBegan, began)
 	t.addEvent("power cut on all hosts", began, confirmed)
 	if !staleBegan.IsZero() {
 		if err := healPartitions(ctx, primary, stalest); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	order := powerOnOrder(t.env.Params["order"], t.env.Seed+uint64(len(t.injections)), all, stalest)
 	t.env.Trace("hosts restart in the order %s", hostNames(order))
-	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
-	if err != nil {
-		return err
-	}
 	t.failedHost = stalest
-	return t.awaitWrites(ctx)
+	return t.recoverWith(func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) }), nil
 }
 
 // powerOnOrder is the order in which hosts get their power back: drawn by the seed,

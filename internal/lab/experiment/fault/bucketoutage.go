@@ -68,40 +68,42 @@ func (m *lagMeter) poll(ctx context.Context, a setup.Archiving) (archived setup.
 	return archived, err
 }
 
-func injectBucketOutage(ctx context.Context, t *trial) error {
+func injectBucketOutage(ctx context.Context, t *trial) (recoveryStep, error) {
 	a, err := experiment.As[setup.Archiving](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := setup.AwaitArchive(ctx, a); err != nil { // every tool starts without a backlog
-		return err
+		return nil, err
 	}
 	began := time.Now()
 	for _, h := range t.env.Hosts() {
 		if err := inBothDirections(a.ArchiveEnv().Bucket, h, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	t.markInjected(began, time.Now())
 	var lag lagMeter
-	for end := began.Add(experiment.Seconds(t.param("hold_s"))); time.Now().Before(end); {
+	for end := began.Add(t.seconds("hold_s")); time.Now().Before(end); {
 		if _, err := lag.poll(ctx, a); err != nil {
-			return err
+			return nil, err
 		}
 		if err := t.load.Run(ctx, min(time.Second, time.Until(end))); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	if err := healPartitions(ctx, a.ArchiveEnv().Bucket, t.env.Hosts()...); err != nil {
-		return err
+		return nil, err
 	}
 	t.current().until = time.Now()
 	t.addEvent("the bucket is unreachable", began, t.current().until)
-	if err := awaitCatchUp(ctx, t, a, &lag); err != nil {
-		return err
-	}
-	t.metrics["lag_max_ms"] = experiment.Millis(lag.max)
-	return t.awaitWrites(ctx)
+	return t.thenAwaitWrites(func(ctx context.Context) error {
+		if err := awaitCatchUp(ctx, t, a, &lag); err != nil {
+			return err
+		}
+		t.metrics["lag_max_ms"] = experiment.Millis(lag.max)
+		return nil
+	}), nil
 }
 
 // awaitCatchUp waits until the archive has the WAL of the outage. A timeout is a result.
@@ -136,7 +138,8 @@ func restoreAfterOutage(ctx context.Context, t *trial) (secondRead, error) {
 	if err != nil {
 		return secondRead{}, err
 	}
-	if _, err = a.Restore(ctx); errors.Is(err, setup.ErrDataUnreadable) || errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil {
+	_, err = a.Restore(ctx)
+	if errors.Is(err, setup.ErrDataUnreadable) || setupTimedOut(ctx, err, setup.ErrNoStart) {
 		t.env.Trace("%v", err)
 		err = nil // the read reports it
 	}

@@ -34,38 +34,35 @@ func cancelStorm() drill {
 	}
 }
 
-func injectCancelStorm(ctx context.Context, t *trial) error {
+func injectCancelStorm(ctx context.Context, t *trial) (recoveryStep, error) {
 	primary, standbys := t.cluster.Primary(), t.cluster.Standbys()
 	c, err := experiment.As[setup.Canceller](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	began := time.Now()
 	storm, err := c.CancelWaits(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	err = t.load.Run(ctx, experiment.Seconds(t.param("hold_s")))
+	err = t.load.Run(ctx, t.seconds("hold_s"))
 	if err == nil {
 		_, err = t.lagStandbys(ctx, stormLag, primary, standbys...)
 	}
 	n, stormErr := storm()
 	if err := errors.Join(err, stormErr); err != nil {
-		return err
+		return nil, err
 	}
 	t.addEvent("cancelling synchronous replication waits", began, time.Now())
 	t.metrics["cancelled"] = float64(n)
 	cut, confirmed, err := cutPower(ctx, primary)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(cut, confirmed)
 	t.addEvent("power cut on the primary", cut, confirmed)
 	if err := healPartitions(ctx, primary, standbys...); err != nil {
-		return err
+		return nil, err
 	}
-	if err := t.restoreService(ctx, t.cluster.Recover); err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	return t.recoverWith(t.cluster.Recover), nil
 }

@@ -13,13 +13,43 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// transientReadTimeout is how long setup.ErrTransient may keep the survivors from being read.
-const transientReadTimeout = 30 * time.Second
+const (
+	// transientReadTimeout is how long a read of the survivors is retried after setup.ErrTransient.
+	transientReadTimeout = 30 * time.Second
+	// sustainedWindow is the longest window over which a write rate must hold to count as recovered.
+	sustainedWindow = 10 * time.Second
+)
+
+// check is phase 5. It reads which ids the database still has, and judges them against the history.
+// A write is lost if the history says that it was acknowledged and any read lacks its id.
+//
+// If the lab fails during this phase, there is no cell, unless the saved read already breaks the promise.
+func (t *trial) check(ctx context.Context) ([]result.Cell, error) {
+	labErr := t.readSurvivors(ctx)
+	labErr = errors.Join(labErr, t.load.Stop(ctx))
+	if labErr != nil && !t.survivorsSaved {
+		return nil, labErr
+	}
+	cell, err := t.judge()
+	if err != nil {
+		return nil, errors.Join(labErr, err)
+	}
+	if labErr != nil {
+		if cell.Verdict != result.Broken {
+			return nil, labErr
+		}
+		cell.Why += " Then the lab itself failed: " + labErr.Error()
+	}
+	if labErr != nil || t.needsRedeploy(cell) {
+		return []result.Cell{*cell}, experiment.ErrSpent
+	}
+	return []result.Cell{*cell}, nil
+}
 
 // readSurvivors ends the load and reads what is there, before and after the setup
 // is at full strength again.
 func (t *trial) readSurvivors(ctx context.Context) error {
-	t.survivors.WindowMs = min(sustainedWindow, experiment.Seconds(t.param("after_s"))).Milliseconds()
+	t.survivors.WindowMs = min(sustainedWindow, t.seconds("after_s")).Milliseconds()
 	if err := t.load.Stop(ctx); err != nil {
 		return err
 	}
@@ -36,14 +66,14 @@ func (t *trial) readSurvivors(ctx context.Context) error {
 	if err := t.saveSurvivors(); err != nil || t.survivors.Why != "" {
 		return err
 	}
-	r, err := t.rejoin(ctx)
-	if err != nil || !r.enabled {
+	second, err := t.rejoin(ctx)
+	if err != nil || !second.enabled {
 		return err
 	}
 	if t.rejoinErr != nil {
-		r.host = nil // who did not come back cannot be read
+		second.host = nil // who did not come back cannot be read
 	}
-	if err := t.readIDs(ctx, r.host, check.SecondScan, check.SecondIndex); err != nil {
+	if err := t.readIDs(ctx, second.host, check.SecondScan, check.SecondIndex); err != nil {
 		return err
 	}
 	return t.saveSurvivors()
@@ -52,8 +82,8 @@ func (t *trial) readSurvivors(ctx context.Context) error {
 // readIDs reads the ids by scan and by index. A server that cannot give them out
 // has none, and neither has a setup of which no server takes writes any more; a
 // connection that the lab itself cannot make is the lab's failure.
-func (t *trial) readIDs(ctx context.Context, on place.Host, scan, index check.Source) error {
-	by, err := t.readOnce(ctx, on)
+func (t *trial) readIDs(ctx context.Context, host place.Host, scan, index check.Source) error {
+	ids, err := t.readOnce(ctx, host)
 	for began := time.Now(); errors.Is(err, setup.ErrTransient) && time.Since(began) < t.env.Timeout(transientReadTimeout); {
 		t.env.Trace("the survivors cannot be read yet: %v", err)
 		select {
@@ -61,38 +91,38 @@ func (t *trial) readIDs(ctx context.Context, on place.Host, scan, index check.So
 			return context.Cause(ctx)
 		case <-time.After(time.Second):
 		}
-		by, err = t.readOnce(ctx, on)
+		ids, err = t.readOnce(ctx, host)
 	}
 	switch {
 	case errors.Is(err, setup.ErrTransient), errors.Is(err, setup.ErrDataUnreadable):
 		t.survivors.Why = "the survivors cannot be read: " + err.Error()
 		t.markUnrecovered(err)
-	case errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil:
+	case setupTimedOut(ctx, err, setup.ErrNoStart):
 		t.survivors.Why = err.Error()
 		t.markUnrecovered(err)
 	case err != nil:
 		return fmt.Errorf("read the survivors: %w", err)
 	}
 	if t.env.Kind.Reads(setup.BySequence) {
-		t.survivors.Add(scan, by[setup.BySequence])
+		t.survivors.Add(scan, ids[setup.BySequence])
 	}
 	if t.env.Kind.Reads(setup.ByIndex) {
-		t.survivors.Add(index, by[setup.ByIndex])
+		t.survivors.Add(index, ids[setup.ByIndex])
 	}
 	return nil
 }
 
-func (t *trial) readOnce(ctx context.Context, on place.Host) (by map[setup.Scan][]uint64, err error) {
-	by = map[setup.Scan][]uint64{}
-	sink := func(s setup.Scan, id uint64) { by[s] = append(by[s], id) }
-	if on == nil {
-		return by, t.env.System.(setup.Ledger).Survivors(ctx, experiment.LedgerTable, sink)
+func (t *trial) readOnce(ctx context.Context, host place.Host) (ids map[setup.Scan][]uint64, err error) {
+	ids = map[setup.Scan][]uint64{}
+	sink := func(s setup.Scan, id uint64) { ids[s] = append(ids[s], id) }
+	if host == nil {
+		return ids, t.env.System.(setup.Ledger).Survivors(ctx, experiment.LedgerTable, sink)
 	}
 	o, err := experiment.As[setup.MemberReader](t.env)
 	if err != nil {
 		return nil, err
 	}
-	return by, o.SurvivorsOn(ctx, on, experiment.LedgerTable, sink)
+	return ids, o.SurvivorsOn(ctx, host, experiment.LedgerTable, sink)
 }
 
 func (t *trial) saveSurvivors() error {
@@ -102,37 +132,14 @@ func (t *trial) saveSurvivors() error {
 	return err
 }
 
-// outcome is the trial's cell. Where the lab failed or was interrupted there is none,
-// but for a loss that had been read before: that stands.
-func (t *trial) outcome(failed error) ([]result.Cell, error) {
-	if failed != nil && !t.survivorsSaved {
-		return nil, failed
-	}
-	cell, err := t.judge()
-	if err != nil {
-		return nil, errors.Join(failed, err)
-	}
-	if failed != nil {
-		if cell.Verdict != result.Broken {
-			return nil, failed
-		}
-		cell.Why += " Then the lab itself failed: " + failed.Error()
-	}
-	// Two primaries can leave a setup unable to fail over, as when Patroni's sync key names the loser.
-	splitBrain := t.drill.secondDriver != nil && t.drill.secondDriver(t.env.Params) && cell.Metrics["lost"] > 0
-	if failed != nil || t.recoveryErr != nil || t.rejoinErr != nil || t.env.Kind.Control || t.drill.archive || splitBrain {
-		return []result.Cell{*cell}, experiment.ErrSpent
-	}
-	return []result.Cell{*cell}, nil
-}
-
 // judge turns the evidence of a trial into a cell.
 func (t *trial) judge() (*result.Cell, error) {
 	cell := t.unjudgedCell()
 	if err := experiment.JudgeCell(t.env.Dir, cell, t.load.Beside()); err != nil {
 		return nil, err
 	}
-	if cell.Recovery = t.describeRecovery(); cell.Recovery != "" {
+	cell.Recovery = t.describeRecovery()
+	if cell.Recovery != "" {
 		cell.RecoveryMode = t.recoveryMode()
 	}
 	if err := t.addMetrics(cell); err != nil {
@@ -158,4 +165,12 @@ func (t *trial) unjudgedCell() *result.Cell {
 		cell.Evidence = t.env.Facts.Evidence
 	}
 	return cell
+}
+
+// needsRedeploy reports whether the trial left the setup unfit for another cell.
+func (t *trial) needsRedeploy(cell *result.Cell) bool {
+	incomplete := t.unrecovered() || t.rejoinErr != nil
+	// Two primaries can leave a setup unable to fail over, as when Patroni's sync key names the loser.
+	splitBrain := t.hasSecondDriver() && cell.Metrics["lost"] > 0
+	return incomplete || splitBrain || t.env.Kind.Control || t.drill.archive
 }

@@ -18,7 +18,7 @@ func diskFull() drill {
 		keys: []string{"hold"}, requires: []place.Capability{place.CanControlDisk},
 		groups: holdGroup, faultSeconds: holdSeconds,
 		fault: func(experiment.Params) setup.Fault { return setup.DiskFull },
-		inject: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) {
 			return t.injectDiskFault(ctx, "the primary's disk is full", func(h place.Host) (map[string]string, error) {
 				s, ok := h.(place.DiskStatser)
 				if !ok {
@@ -42,7 +42,7 @@ func diskHang() drill {
 		keys: []string{"hold"}, requires: []place.Capability{place.CanControlDisk},
 		groups: holdGroup, faultSeconds: holdSeconds,
 		fault: func(experiment.Params) setup.Fault { return setup.DiskHang }, silent: true,
-		inject: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) {
 			return t.injectDiskFault(ctx, "the primary's disk hangs", func(place.Host) (map[string]string, error) {
 				return map[string]string{"hang": "true"}, nil
 			}, map[string]string{"hang": "false"})
@@ -52,36 +52,34 @@ func diskHang() drill {
 }
 
 // injectDiskFault changes the primary's disk for hold_s and changes it back.
-func (t *trial) injectDiskFault(ctx context.Context, what string, how func(place.Host) (map[string]string, error), back map[string]string) error {
+func (t *trial) injectDiskFault(ctx context.Context, what string, settings faultSettings, undo map[string]string) (recoveryStep, error) {
 	primary := t.cluster.Primary()
 	d, ok := primary.(place.DiskController)
 	if !ok {
-		return fmt.Errorf("this place cannot inject disk faults on %s", primary.Name())
+		return nil, fmt.Errorf("this place cannot inject disk faults on %s", primary.Name())
 	}
-	change, err := how(primary)
+	change, err := settings(primary)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	began := time.Now()
 	if err := d.SetDisk(ctx, change); err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, time.Now())
-	if err := t.runLoadWatchingFailover(ctx, experiment.Seconds(t.param("hold_s")), false); err != nil {
-		return err
+	if err := t.runLoadWatchingFailover(ctx, t.seconds("hold_s")); err != nil {
+		return nil, err
 	}
-	if err := d.SetDisk(ctx, back); err != nil {
-		return err
+	if err := d.SetDisk(ctx, undo); err != nil {
+		return nil, err
 	}
 	t.current().until = time.Now()
 	t.addEvent(what, began, t.current().until)
 	if r, ok := t.cluster.(setup.Reviver); ok && r.Crashed() {
-		err = t.recoverFromCrash(ctx) // it gave up
-	} else {
-		err = t.settle(ctx)
+		return t.thenAwaitWrites(t.recoverFromCrash), nil
 	}
-	if err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	return t.thenAwaitWrites(t.settle), nil
 }
+
+// faultSettings returns the disk settings that cause a fault on a host.
+type faultSettings func(place.Host) (map[string]string, error)

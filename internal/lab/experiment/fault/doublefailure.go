@@ -2,7 +2,6 @@ package fault
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -33,7 +32,7 @@ func doubleFailure() drill {
 		},
 		faultSeconds: func(p experiment.Params) float64 { return holdSeconds(p) + 10 },
 		fault:        func(experiment.Params) setup.Fault { return setup.DoubleFailure }, power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) {
 			if t.env.Params["target"] == targetSuccessor {
 				return t.powerOffPrimaryAndSuccessor(ctx)
 			}
@@ -45,41 +44,42 @@ func doubleFailure() drill {
 	}
 }
 
-func (t *trial) powerOffPrimaryAndStandby(ctx context.Context) error {
+func (t *trial) powerOffPrimaryAndStandby(ctx context.Context) (recoveryStep, error) {
 	two := []place.Host{t.cluster.Primary(), t.cluster.Standbys()[0]}
 	began, confirmed, err := cutPowerOfAll(ctx, two)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, confirmed)
 	t.addEvent("power cut on the primary and a standby", began, confirmed)
 	return t.keepDown(ctx, two)
 }
 
-func (t *trial) powerOffPrimaryAndSuccessor(ctx context.Context) error {
+func (t *trial) powerOffPrimaryAndSuccessor(ctx context.Context) (recoveryStep, error) {
 	first := t.cluster.Primary()
 	began, confirmed, err := cutPower(ctx, first)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, confirmed) // the outage begins here, whoever else fails during it
 	rec, err := t.cluster.Recover(ctx)
-	if errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil { // there is no successor to strike: the first failure was enough
+	if setupTimedOut(ctx, err, setup.ErrNoStart) { // there is no successor to strike: the first failure was enough
 		t.addEvent("power cut on the primary", began, confirmed)
 		t.markUnrecovered(err)
-		return nil
-	} else if err != nil {
-		return err
+		return noRecovery, nil
+	}
+	if err != nil {
+		return nil, err
 	}
 	second := t.cluster.Primary()
 	began2, confirmed2, err := cutPower(ctx, second)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.addEvent("power cut on the primary", began, confirmed)
 	t.addPromotion(rec.Promoted)
 	t.addEvent("power cut on the new primary", began2, confirmed2)
-	if _, heals := t.cluster.(setup.Healing); !heals {
+	if !t.healsItself() {
 		return t.keepDown(ctx, []place.Host{second}) // the script knows who was the primary last
 	}
 	return t.keepDown(ctx, []place.Host{first, second}) // the stale one first
@@ -87,19 +87,15 @@ func (t *trial) powerOffPrimaryAndSuccessor(ctx context.Context) error {
 
 // keepDown leaves hosts away for a while, brings them back in that order and
 // sees the setup write again.
-func (t *trial) keepDown(ctx context.Context, order []place.Host) error {
+func (t *trial) keepDown(ctx context.Context, order []place.Host) (recoveryStep, error) {
 	o, err := experiment.As[setup.ColdStarter](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := t.load.Run(ctx, experiment.Seconds(t.param("hold_s"))); err != nil {
-		return err
+	if err := t.load.Run(ctx, t.seconds("hold_s")); err != nil {
+		return nil, err
 	}
 	t.current().until = time.Now()
 	t.addEvent("two hosts are down", t.current().confirmed, t.current().until)
-	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) })
-	if err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	return t.recoverWith(func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) }), nil
 }

@@ -3,8 +3,6 @@ package fault
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -13,6 +11,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+)
+
+// Defaults for the time that the load runs before the fault and after the recovery.
+const (
+	loadSeconds  = 5
+	afterSeconds = 5
 )
 
 // Experiments returns every fault.
@@ -56,11 +60,11 @@ type drill struct {
 	archive bool
 	// beside says whether a second driver runs on the primary's host.
 	secondDriver func(p experiment.Params) bool
-	// strike does it, brings the setup back to taking writes and lets it write on.
-	inject func(ctx context.Context, t *trial) error
-	// mend brings the setup back to full strength and says what is to be read
-	// then. It runs under the load before a further strike, and after the load
-	// when the survivors have been read once.
+	// inject applies the fault, calls markInjected and returns the step that recovers from it.
+	// If the fault has a duration, inject also waits for that and ends the fault.
+	inject func(ctx context.Context, t *trial) (recoveryStep, error)
+	// rejoin brings failed members back and says where to read the survivors again. It may be nil.
+	// It runs under load before a repeated fault, and between the two reads of the check phase.
 	rejoin func(ctx context.Context, t *trial) (secondRead, error)
 }
 
@@ -97,7 +101,8 @@ func (d drill) Groups(spec config.Experiment, on setup.Kind) []experiment.Params
 	for _, p := range gs {
 		p["seconds"], p["after_s"] = experiment.OrDefault(spec.Seconds, loadSeconds), experiment.OrDefault(spec.After, afterSeconds)
 		p["writers"], p["rate"], p["payload_bytes"] = spec.Writers, spec.Rate, spec.Payload
-		if spec.RepeatInLoad > 1 && !d.archive && !d.fault(p).TakesOverLiving() {
+		repeatable := !d.archive && !d.fault(p).TakesOverLiving()
+		if spec.RepeatInLoad > 1 && repeatable {
 			p["repeat_in_load"] = spec.RepeatInLoad
 		}
 		if spec.Reads > 0 {
@@ -116,7 +121,8 @@ func (d drill) Estimate(spec config.Experiment, p experiment.Params) time.Durati
 		around += heals + 5 // it comes back by itself, which takes its time
 	}
 	faults := float64(repeats(p))
-	return p.TuningTime() + experiment.Seconds(experiment.OrDefault(spec.Seconds, loadSeconds)+faults*(experiment.OrDefault(spec.After, afterSeconds)+around+d.faultSeconds(p)))
+	perFault := experiment.OrDefault(spec.After, afterSeconds) + around + d.faultSeconds(p)
+	return p.TuningTime() + experiment.Seconds(experiment.OrDefault(spec.Seconds, loadSeconds)+faults*perFault)
 }
 
 func repeats(p experiment.Params) int {
@@ -126,23 +132,8 @@ func repeats(p experiment.Params) int {
 	return 1
 }
 
+// Run runs one trial of the drill.
 func (d drill) Run(ctx context.Context, env experiment.Env) ([]result.Cell, error) {
-	cl, ok := env.System.(setup.Cluster)
-	if !ok {
-		return nil, fmt.Errorf("setup %s has no primary to inject a fault into", env.Kind.Name)
-	}
-	t := &trial{drill: d, env: env, cluster: cl, metrics: map[string]float64{}}
-	if err := t.stage(ctx); errors.Is(err, setup.ErrNotStaged) {
-		return []result.Cell{{Verdict: experiment.Skipped, Why: err.Error()}}, nil
-	} else if err != nil {
-		return nil, err
-	}
-	err := t.meet(ctx)
-	if err == nil {
-		err = t.readSurvivors(ctx)
-	}
-	if t.load != nil {
-		err = errors.Join(err, t.load.Stop(ctx))
-	}
-	return t.outcome(err)
+	t := &trial{drill: d, env: env, faultsLeft: repeats(env.Params), metrics: map[string]float64{}}
+	return t.run(ctx)
 }

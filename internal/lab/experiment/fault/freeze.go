@@ -11,10 +11,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// afterThaw is how long a former primary may do what it can once it is thawed,
-// or once its partition has healed, while another one takes the writes.
-const afterThaw = 2 * time.Second
-
 // freeze stops every program of the primary's host for a while. Where a standby
 // is promoted meanwhile, a driver beside the former primary is frozen with it:
 // whatever that one is told afterwards must be true.
@@ -49,33 +45,33 @@ func freeze() drill {
 // targetAgent is the target of a freeze of the agent, its Postgres alive.
 const targetAgent = "agent"
 
-func injectFreeze(ctx context.Context, t *trial) error {
+func injectFreeze(ctx context.Context, t *trial) (recoveryStep, error) {
 	primary := t.cluster.Primary()
 	if t.env.Params["target"] == targetAgent {
 		return t.freezeAgent(ctx, primary)
 	}
 	f, ok := primary.(place.Freezer)
 	if !ok {
-		return fmt.Errorf("this place cannot freeze %s", primary.Name())
+		return nil, fmt.Errorf("this place cannot freeze %s", primary.Name())
 	}
 	began := time.Now()
 	if err := f.Freeze(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, time.Now())
 	return t.holdFault(ctx, "the primary's host is frozen", func() error { return f.Thaw(ctx) })
 }
 
 // freezeAgent stops the program that watches over Postgres, and it alone.
-func (t *trial) freezeAgent(ctx context.Context, h place.Host) error {
+func (t *trial) freezeAgent(ctx context.Context, h place.Host) (recoveryStep, error) {
 	c, ok := t.cluster.(setup.Supervised)
 	if !ok {
-		return fmt.Errorf("setup %s has no agent", t.env.Kind.Name)
+		return nil, fmt.Errorf("setup %s has no agent", t.env.Kind.Name)
 	}
 	const sigstop, sigcont = 19, 18
 	began := time.Now()
 	if err := c.SignalAgent(h, sigstop); err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, time.Now())
 	return t.holdFault(ctx, "the primary's agent is frozen", func() error { return c.SignalAgent(h, sigcont) })

@@ -40,7 +40,8 @@ func groupIfListed(f setup.Fault) func(config.Experiment, setup.Kind) []experime
 func promoteGroups(spec config.Experiment, on setup.Kind, p experiment.Params) []experiment.Params {
 	var gs []experiment.Params
 	for _, promote := range spec.Promote {
-		if promote && on.Standbys == 0 && !on.FailsOverThroughBucket() {
+		canFailOver := on.Standbys > 0 || on.FailsOverThroughBucket()
+		if promote && !canFailOver {
 			continue
 		}
 		g := experiment.Params{"hold_s": spec.Hold, "promote": promote}

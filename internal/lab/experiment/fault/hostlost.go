@@ -18,13 +18,7 @@ func hostLost() drill {
 		keys: []string{"interval_ms", "size_mb"}, requires: []place.Capability{place.CanWipe},
 		groups: singleGroup, faultSeconds: func(experiment.Params) float64 { return 3 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostLost }, power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error {
-			err := t.powerOffPrimary(ctx, func(h place.Host) error { return t.wipe(ctx, h) })
-			if err != nil || t.recoveryErr == nil {
-				return err
-			}
-			return t.load.Run(ctx, experiment.Seconds(t.param("after_s"))) // the record shows that nothing is taken any more
-		},
+		inject: injectHostLost,
 		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
 			// The copy is what is to be trusted next: it is read, not the primary again.
 			former := t.failedHost
@@ -35,6 +29,19 @@ func hostLost() drill {
 			return r, err
 		},
 	}
+}
+
+func injectHostLost(ctx context.Context, t *trial) (recoveryStep, error) {
+	recovery, err := t.powerOffPrimary(ctx, func(h place.Host) error { return t.wipe(ctx, h) })
+	if err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context) error {
+		if err := recovery(ctx); err != nil || !t.unrecovered() {
+			return err
+		}
+		return t.load.Run(ctx, t.seconds("after_s")) // so that the history shows that writes keep failing
+	}, nil
 }
 
 // wipe empties the disk of a host that is off.

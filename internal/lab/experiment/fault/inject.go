@@ -6,11 +6,31 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
+
+// inject is phase 3. It applies the drill's fault and returns the step that recovers from it.
+func (t *trial) inject(ctx context.Context) (recoveryStep, error) {
+	t.injections = append(t.injections, &injection{})
+	return t.drill.inject(ctx, t)
+}
+
+// injection holds the times of one injected fault.
+type injection struct {
+	began     time.Time // the lab started to inject it
+	confirmed time.Time // it was fully in effect
+	until     time.Time // the lab ended it; zero for a fault without a duration
+
+	recovered   setup.Recovery // how the setup came to accept writes again
+	rejoined    setup.Recovery // how its failed members came back
+	rejoinBegan time.Time
+	rejoinTimed bool // the rejoin started at rejoinBegan, so its duration is known
+}
+
+// current returns the latest injection.
+func (t *trial) current() *injection { return t.injections[len(t.injections)-1] }
 
 // fault is what is done to the setup: a host whose disk is wiped with its power
 // is lost when it loses it.
@@ -69,51 +89,41 @@ func cutPowerOfAll(ctx context.Context, all []place.Host) (began, confirmed time
 	return began, confirmed, err
 }
 
-// holdFault lets a fault last that was just begun, with or without a promotion, and
-// ends it. Where nobody takes over, the former primary may be the primary still:
-// that is seen when the fault is over.
-func (t *trial) holdFault(ctx context.Context, what string, end func() error) error {
-	s, hold := t.current(), experiment.Seconds(t.param("hold_s"))
-	promote := t.env.Params["promote"] == true
-	if promote {
-		o, err := experiment.As[setup.Promoter](t.env)
-		if err != nil {
-			return err
-		}
-		if err := t.restoreService(ctx, o.TakeOver); err != nil {
-			return err
-		}
-		if promote = t.failoverErr == nil; promote {
-			if err := t.awaitWrites(ctx); err != nil {
-				return err
-			}
-		}
+// holdFault completes the injection of a freeze or partition, which the function end undoes.
+// With the parameter "promote", the failover must happen while the fault lasts, so it is
+// the returned step that ends the fault.
+func (t *trial) holdFault(ctx context.Context, what string, end func() error) (recoveryStep, error) {
+	if t.env.Params["promote"] == true {
+		return func(ctx context.Context) error { return t.failOverDuringFault(ctx, what, end) }, nil
 	}
-	if left := hold - time.Since(s.began); left > 0 {
-		if err := t.runLoadWatchingFailover(ctx, left, promote); err != nil {
+	if err := t.endFaultAfterHold(ctx, what, end, t.runLoadWatchingFailover); err != nil {
+		return nil, err
+	}
+	return t.thenAwaitWrites(t.settle), nil
+}
+
+// endFaultAfterHold calls runLoad for what remains of hold_s, and then ends the fault.
+func (t *trial) endFaultAfterHold(ctx context.Context, what string, end func() error, runLoad func(context.Context, time.Duration) error) error {
+	fault := t.current()
+	if left := t.seconds("hold_s") - time.Since(fault.began); left > 0 {
+		if err := runLoad(ctx, left); err != nil {
 			return err
 		}
 	}
 	if err := end(); err != nil {
 		return err
 	}
-	s.until = time.Now()
-	t.addEvent(what, s.began, s.until)
-	if promote {
-		return t.load.Run(ctx, afterThaw)
-	}
-	if err := t.settle(ctx); err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	fault.until = time.Now()
+	t.addEvent(what, fault.began, fault.until)
+	return nil
 }
 
 // runLoadWatchingFailover lets the load go on for d. Meanwhile it looks whether a setup that heals
 // itself has another member take over: looked for afterwards, it would seem to
 // have come as late. known says that this was seen already.
-func (t *trial) runLoadWatchingFailover(ctx context.Context, d time.Duration, known bool) error {
+func (t *trial) runLoadWatchingFailover(ctx context.Context, d time.Duration) error {
 	c, ok := t.cluster.(setup.Promoter)
-	if _, heals := t.cluster.(setup.Healing); !ok || !heals || known {
+	if !ok || !t.healsItself() {
 		return t.load.Run(ctx, d)
 	}
 	watching, stop := context.WithCancel(ctx)

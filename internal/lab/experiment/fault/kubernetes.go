@@ -16,28 +16,24 @@ func podDelete() drill {
 		name: "pod-delete", about: "delete the primary's pod: a clean shutdown, not a power cut",
 		requires: []place.Capability{place.CanKubernetes},
 		groups:   groupIfListed(setup.PodDelete), faultSeconds: func(experiment.Params) float64 { return 10 },
-		fault: func(experiment.Params) setup.Fault { return setup.PodDelete },
-		inject: func(ctx context.Context, t *trial) error {
-			d, err := experiment.As[setup.PodDeleter](t.env)
-			if err != nil {
-				return err
-			}
-			began := time.Now()
-			err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
-				stopped, rec, err := d.DeletePod(ctx)
-				if !stopped.IsZero() {
-					t.markInjected(began, stopped)
-					t.addEvent("the primary's pod is deleted", began, stopped)
-				}
-				return rec, err
-			})
-			if err != nil {
-				return err
-			}
-			return t.awaitWrites(ctx)
-		},
+		fault:  func(experiment.Params) setup.Fault { return setup.PodDelete },
+		inject: injectPodDelete,
 		rejoin: rejoinFormerPrimary,
 	}
+}
+
+func injectPodDelete(ctx context.Context, t *trial) (recoveryStep, error) {
+	deleter, err := experiment.As[setup.PodDeleter](t.env)
+	if err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	stopped, rec, err := deleter.DeletePod(ctx)
+	if !stopped.IsZero() {
+		t.markInjected(began, stopped)
+		t.addEvent("the primary's pod is deleted", began, stopped)
+	}
+	return t.recoveredAs(rec, err), nil
 }
 
 // operatorPowerOff is powerOff with the primary on the node of its Kubernetes operator.

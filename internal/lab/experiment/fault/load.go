@@ -8,35 +8,24 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 
-// meet loads the setup, and lets it be struck as often as asked for.
-func (t *trial) meet(ctx context.Context) (err error) {
+// startLoad is phase 2. It starts the drivers and lets them write for the parameter "seconds".
+// They keep writing until the check phase. The collector records each write's id and outcome
+// (acknowledged, refused or unknown) in the history, on a host that no fault touches.
+func (t *trial) startLoad(ctx context.Context) (err error) {
 	primary := t.cluster.Primary()
-	var beside place.Host
-	if t.drill.secondDriver != nil && t.drill.secondDriver(t.env.Params) {
-		beside = primary
+	var secondDriverHost place.Host
+	if t.hasSecondDriver() {
+		secondDriverHost = primary
 	}
-	if t.load, err = experiment.StartLoad(ctx, t.env, beside); err != nil {
+	if t.load, err = experiment.StartLoad(ctx, t.env, secondDriverHost); err != nil {
 		return err
 	}
 	t.env.Trace("the load runs on %s", primary.Name())
-	if err := t.load.Run(ctx, experiment.Seconds(t.param("seconds"))); err != nil {
-		return err
-	}
-	for n := repeats(t.env.Params); ; n-- {
-		t.injections = append(t.injections, &injection{})
-		if err := t.drill.inject(ctx, t); err != nil {
-			return err
-		}
-		if n == 1 || t.unrecovered() || t.writesStopped {
-			return nil
-		}
-		if _, err := t.rejoin(ctx); err != nil || t.rejoinErr != nil {
-			return err
-		}
-		if err := t.stage(ctx); err != nil {
-			return err
-		}
-	}
+	return t.load.Run(ctx, t.seconds("seconds"))
+}
+
+func (t *trial) hasSecondDriver() bool {
+	return t.drill.secondDriver != nil && t.drill.secondDriver(t.env.Params)
 }
 
 // randomDelay continues the load for a random part of the upload interval. The load starts

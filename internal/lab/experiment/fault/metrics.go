@@ -16,7 +16,8 @@ import (
 // still: what was lost holds all the same.
 func withoutTimes(cell *result.Cell, stalled time.Duration) {
 	for m := range cell.Metrics {
-		if strings.HasSuffix(m, "_ms") && m != "lost_ms" || strings.HasSuffix(m, "_open") {
+		isTiming := strings.HasSuffix(m, "_ms") && m != "lost_ms"
+		if isTiming || strings.HasSuffix(m, "_open") {
 			delete(cell.Metrics, m)
 		}
 	}
@@ -40,7 +41,10 @@ func (t *trial) addMetrics(cell *result.Cell) error {
 	t.addEvents(cell, seen)
 	maps.Copy(cell.Metrics, t.metrics)
 	for name, is := range map[string]bool{
-		"not_rejoined": t.rejoinErr != nil, "not_taken_over": t.failoverErr != nil, "no_survivors": t.recoveryErr != nil, "not_writable": t.writesStopped || t.recoveryErr != nil,
+		"not_rejoined":   t.rejoinErr != nil,
+		"not_taken_over": t.failoverErr != nil,
+		"no_survivors":   t.unrecovered(),
+		"not_writable":   t.isDown(),
 	} {
 		if is {
 			cell.Metrics[name] = 1
@@ -85,8 +89,8 @@ func (t *trial) addMetrics(cell *result.Cell) error {
 // recoveryMode says who restored service after the first fault.
 func (t *trial) recoveryMode() result.RecoveryMode {
 	s := t.injections[0]
-	_, heals := t.cluster.(setup.Healing)
-	if !heals && (s.recovered.Operator || s.rejoined.Operator || t.unrecovered()) {
+	neededOperator := s.recovered.Operator || s.rejoined.Operator || t.unrecovered()
+	if neededOperator && !t.healsItself() {
 		return result.RecoveryManual
 	}
 	return result.RecoveryAutomatic

@@ -66,28 +66,56 @@ type activeFault struct {
 // errImpossibleNow says that a stroke cannot be dealt as things stand, which is nobody's failure.
 var errImpossibleNow = errors.New("not possible in the current state")
 
-func injectNemesis(ctx context.Context, t *trial) (err error) {
+func injectNemesis(ctx context.Context, t *trial) (_ recoveryStep, err error) {
 	c, ok := t.cluster.(setup.Supervised)
 	if !ok {
-		return fmt.Errorf("setup %s has no automatic failover", t.env.Kind.Name)
+		return nil, fmt.Errorf("setup %s has no automatic failover", t.env.Kind.Name)
 	}
-	n := &nemesisRun{t: t, setup: c, hosts: append([]place.Host{c.Primary()}, c.Standbys()...), active: map[int]*activeFault{}, counts: map[string]int{}}
-	defer func() {
-		if err != nil { // what hangs or is frozen keeps others waiting
-			err = errors.Join(err, n.healAll(context.WithoutCancel(ctx)))
-		}
-	}()
-	plan := planNemesis(t.env.Seed, experiment.Seconds(t.param("hold_s")), len(n.hosts), experiment.Seconds(t.param("heals_s")))
+	n := &nemesisRun{
+		t: t, setup: c, hosts: append([]place.Host{c.Primary()}, c.Standbys()...),
+		active: map[int]*activeFault{}, counts: map[string]int{},
+	}
+	plan := planNemesis(t.env.Seed, t.seconds("hold_s"), len(n.hosts), t.seconds("heals_s"))
 	dbaCtx, abortDBA := context.WithCancel(ctx)
 	admin := startDBA(dbaCtx, t)
 	defer func() {
-		abortDBA()
-		<-admin.done
+		if err != nil {
+			abortDBA()
+			<-admin.done
+			// A hung disk or a frozen host would block the teardown.
+			err = errors.Join(err, n.healAll(context.WithoutCancel(ctx)))
+		}
 	}()
+	if err := n.follow(ctx, plan); err != nil {
+		return nil, err
+	}
+	healing := time.Now()
+	admin.stop()
+	if err := n.healAll(ctx); err != nil {
+		return nil, err
+	}
+	t.markInjected(healing, time.Now())
+	t.addEvent("all faults ended", healing, time.Time{})
+	return t.thenAwaitWrites(func(ctx context.Context) error {
+		defer abortDBA()
+		err := t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
+			rec, err := c.Settle(ctx, healing)
+			// The promotion may have happened long before the last fault ended.
+			rec.Promoted, rec.Detected = time.Time{}, time.Time{}
+			return rec, err
+		})
+		admin.report(n) // waits until the DBA has undone every action
+		maps.Copy(t.metrics, n.metrics())
+		return err
+	}), nil
+}
+
+// follow starts and ends each fault of the plan at its time, while the load runs.
+func (n *nemesisRun) follow(ctx context.Context, plan []plannedFault) (err error) {
 	began := time.Now()
 	for _, m := range planSteps(plan) {
 		if wait := m.at - time.Since(began); wait > 0 {
-			if err := t.load.Run(ctx, wait); err != nil {
+			if err := n.t.load.Run(ctx, wait); err != nil {
 				return err
 			}
 		}
@@ -103,25 +131,7 @@ func injectNemesis(ctx context.Context, t *trial) (err error) {
 			return err
 		}
 	}
-	healing := time.Now()
-	admin.stop()
-	if err := n.healAll(ctx); err != nil {
-		return err
-	}
-	t.markInjected(healing, time.Now())
-	t.addEvent("all faults ended", healing, time.Time{})
-	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
-		rec, err := c.Settle(ctx, healing)
-		// Who is the primary may have become it long before all was healed.
-		rec.Promoted, rec.Detected = time.Time{}, time.Time{}
-		return rec, err
-	})
-	admin.report(n)
-	maps.Copy(t.metrics, n.metrics())
-	if err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	return nil
 }
 
 func (n *nemesisRun) metrics() map[string]float64 {

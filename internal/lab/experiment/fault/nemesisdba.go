@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/lab/experiment"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -62,7 +61,7 @@ func startDBA(ctx context.Context, t *trial) *dba {
 	d := &dba{trace: t.env.Trace, stop: stop, done: make(chan struct{})}
 	var plan []dbaTurn
 	if s, ok := t.cluster.(setup.Administered); ok && t.env.Params["dba"] == true {
-		d.setup, plan = s, planDBA(t.env.Seed, s.DBAActions(), experiment.Seconds(t.param("hold_s")), experiment.Seconds(t.param("heals_s")))
+		d.setup, plan = s, planDBA(t.env.Seed, s.DBAActions(), t.seconds("hold_s"), t.seconds("heals_s"))
 	}
 	go func() {
 		defer close(d.done)

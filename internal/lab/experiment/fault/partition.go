@@ -73,13 +73,13 @@ func partitionGroups(spec config.Experiment, on setup.Kind) []experiment.Params 
 
 // partitionStandby cuts one standby off from the other hosts of the setup: the one that
 // commits wait for, where there is one such.
-func (t *trial) partitionStandby(ctx context.Context) error {
+func (t *trial) partitionStandby(ctx context.Context) (recoveryStep, error) {
 	standbys := t.cluster.Standbys()
 	off, others := standbys[0], append([]place.Host{t.cluster.Primary()}, standbys[1:]...)
 	began := time.Now()
 	for _, o := range others {
 		if err := cutLink(ctx, bothWays, off, o); err != nil {
-			return fmt.Errorf("partition %s from %s: %w", off.Name(), o.Name(), err)
+			return nil, fmt.Errorf("partition %s from %s: %w", off.Name(), o.Name(), err)
 		}
 	}
 	t.markInjected(began, time.Now())
@@ -87,19 +87,19 @@ func (t *trial) partitionStandby(ctx context.Context) error {
 	return t.holdFault(ctx, "a standby is partitioned", func() error { return healPartitions(ctx, off, others...) })
 }
 
-func injectPartition(ctx context.Context, t *trial) error {
+func injectPartition(ctx context.Context, t *trial) (recoveryStep, error) {
 	if t.env.Params["target"] == targetStandby {
 		return t.partitionStandby(ctx)
 	}
 	primary := t.cluster.Primary()
 	others, err := t.partitionPeers()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	began := time.Now()
 	for _, o := range others {
 		if err := cutLink(ctx, t.env.Params["ways"], primary, o); err != nil {
-			return fmt.Errorf("partition %s from %s: %w", primary.Name(), o.Name(), err)
+			return nil, fmt.Errorf("partition %s from %s: %w", primary.Name(), o.Name(), err)
 		}
 	}
 	t.markInjected(began, time.Now())

@@ -19,22 +19,21 @@ func postgresKill() drill {
 	return drill{
 		name: "postgres-kill", about: "kill the primary's postmaster with SIGKILL",
 		groups: singleGroup, faultSeconds: func(experiment.Params) float64 { return 3 },
-		fault: func(experiment.Params) setup.Fault { return setup.PostgresKill },
-		inject: func(ctx context.Context, t *trial) error {
-			primary := t.cluster.Primary()
-			began := time.Now()
-			if err := t.killServer(ctx, primary); err != nil {
-				return err
-			}
-			t.markInjected(began, time.Now())
-			t.addEvent("the primary's postmaster is killed", began, t.current().confirmed)
-			if err := t.recoverFromCrash(ctx); err != nil {
-				return err
-			}
-			return t.awaitWrites(ctx)
-		},
+		fault:  func(experiment.Params) setup.Fault { return setup.PostgresKill },
+		inject: injectPostgresKill,
 		rejoin: rejoinFormerPrimary,
 	}
+}
+
+func injectPostgresKill(ctx context.Context, t *trial) (recoveryStep, error) {
+	primary := t.cluster.Primary()
+	began := time.Now()
+	if err := t.killServer(ctx, primary); err != nil {
+		return nil, err
+	}
+	t.markInjected(began, time.Now())
+	t.addEvent("the primary's postmaster is killed", began, t.current().confirmed)
+	return t.thenAwaitWrites(t.recoverFromCrash), nil
 }
 
 func (t *trial) killServer(ctx context.Context, h place.Host) error {

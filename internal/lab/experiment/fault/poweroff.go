@@ -18,7 +18,7 @@ func powerOff() drill {
 		keys:   []string{"lag_ms", "interval_ms", "size_mb"},
 		groups: lagGroups, faultSeconds: func(p experiment.Params) float64 { return float64(p["lag_ms"].(int)) / 1000 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostPower }, power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error { return t.powerOffPrimary(ctx, nil) },
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) { return t.powerOffPrimary(ctx, nil) },
 		rejoin: rejoinFormerPrimary,
 	}
 }
@@ -27,8 +27,9 @@ func powerOff() drill {
 func lagGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, lag := range spec.LagMs {
-		if lag > 0 && on.Standbys == 0 && !on.Volume.Mirrored() {
-			continue // nobody lags behind a single host
+		hasReplica := on.Standbys > 0 || on.Volume.Mirrored()
+		if lag > 0 && !hasReplica {
+			continue
 		}
 		gs = append(gs, experiment.Params{"lag_ms": lag})
 	}
@@ -37,9 +38,9 @@ func lagGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 
 // powerOffPrimary cuts the primary's power, does with its host what is to be done
 // then, and brings the setup back.
-func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error) error {
+func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error) (recoveryStep, error) {
 	if err := t.randomDelay(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	primary := t.cluster.Primary()
 	lag := time.Duration(t.param("lag_ms")) * time.Millisecond
@@ -49,27 +50,24 @@ func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error
 	}
 	lagBegan, err := t.lagStandbys(ctx, lag, primary, replicas...)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	began, confirmed, err := cutPower(ctx, primary)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, confirmed)
 	t.addEvent("standbys partitioned from the primary", lagBegan, began)
 	t.addEvent("power cut on the primary", began, confirmed)
 	if then != nil {
 		if err := then(primary); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	if lag > 0 {
 		if err := healPartitions(ctx, primary, replicas...); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	if err := t.restoreService(ctx, t.cluster.Recover); err != nil {
-		return err
-	}
-	return t.awaitWrites(ctx)
+	return t.recoverWith(t.cluster.Recover), nil
 }

@@ -13,6 +13,60 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
+const (
+	// defaultResumeTimeout is how long writes may take to resume after a recovery.
+	defaultResumeTimeout = 60 * time.Second
+	// stepTimeout limits one short call to the setup, and one poll for an acknowledgement.
+	stepTimeout = 5 * time.Second
+	// afterThaw is how long a former primary keeps running beside the new one after a
+	// freeze or partition has ended. A split brain would acknowledge writes in that time.
+	afterThaw = 2 * time.Second
+)
+
+// recoveryStep restores service after one fault and waits for writes to resume.
+// If the setup fails to do so, the step records that in the trial and returns nil.
+type recoveryStep func(ctx context.Context) error
+
+// recover is phase 4. It runs the recovery step and reports whether another fault
+// follows (repeat_in_load). In that case it first rejoins the failed members, under load.
+func (t *trial) recover(ctx context.Context, step recoveryStep) (repeat bool, err error) {
+	if err := step(ctx); err != nil {
+		return false, err
+	}
+	t.faultsLeft--
+	if t.faultsLeft == 0 || t.isDown() {
+		return false, nil
+	}
+	if _, err := t.rejoin(ctx); err != nil || t.rejoinErr != nil {
+		return false, err
+	}
+	return true, t.stage(ctx)
+}
+
+// recoverWith returns the usual recovery step: restore service by calling how, then await writes.
+func (t *trial) recoverWith(how func(context.Context) (setup.Recovery, error)) recoveryStep {
+	return t.thenAwaitWrites(func(ctx context.Context) error { return t.restoreService(ctx, how) })
+}
+
+// thenAwaitWrites returns a recovery step that calls restore and then awaits writes.
+func (t *trial) thenAwaitWrites(restore func(context.Context) error) recoveryStep {
+	return func(ctx context.Context) error {
+		if err := restore(ctx); err != nil {
+			return err
+		}
+		return t.awaitWrites(ctx)
+	}
+}
+
+// recoveredAs returns the recovery step for a setup call that both injected the fault and
+// recovered from it, such as a restart. rec and err are that call's results.
+func (t *trial) recoveredAs(rec setup.Recovery, err error) recoveryStep {
+	return t.recoverWith(func(context.Context) (setup.Recovery, error) { return rec, err })
+}
+
+// noRecovery is the recovery step for a setup that has already failed to recover.
+func noRecovery(context.Context) error { return nil }
+
 // restoreService brings the setup back to taking writes. That it does not come back, or
 // that nobody takes over, is a finding, no error.
 func (t *trial) restoreService(ctx context.Context, how func(context.Context) (setup.Recovery, error)) error {
@@ -21,11 +75,11 @@ func (t *trial) restoreService(ctx context.Context, how func(context.Context) (s
 	s.recovered, err = how(ctx)
 	t.addRecovery(s.recovered)
 	switch {
-	case errors.Is(err, setup.ErrNotTaken) && ctx.Err() == nil:
+	case setupTimedOut(ctx, err, setup.ErrNotTaken):
 		t.failoverErr = err
 		t.env.Trace("%v", err)
 		return nil
-	case errors.Is(err, setup.ErrDataUnreadable), errors.Is(err, setup.ErrNoStart) && ctx.Err() == nil: // else it was not given its time
+	case errors.Is(err, setup.ErrDataUnreadable), setupTimedOut(ctx, err, setup.ErrNoStart):
 		t.markUnrecovered(err)
 		return nil
 	case err != nil:
@@ -40,6 +94,12 @@ func (t *trial) restoreService(ctx context.Context, how func(context.Context) (s
 	return nil
 }
 
+// setupTimedOut reports whether err is the given timeout of the setup. If ctx has ended,
+// the setup did not get its full time, so the error says nothing about it.
+func setupTimedOut(ctx context.Context, err, timeout error) bool {
+	return errors.Is(err, timeout) && ctx.Err() == nil
+}
+
 // markUnrecovered books that the setup did not come back, which is a finding, no error.
 func (t *trial) markUnrecovered(why error) {
 	t.recoveryErr = why
@@ -52,6 +112,43 @@ func (t *trial) markUnrecovered(why error) {
 // unrecovered says that the setup did not come back, which is a finding, no error.
 func (t *trial) unrecovered() bool { return t.recoveryErr != nil }
 
+// isDown reports whether the setup failed to recover or acknowledges no writes.
+func (t *trial) isDown() bool { return t.unrecovered() || t.writesStopped }
+
+// healsItself reports whether the setup recovers without the lab's script.
+func (t *trial) healsItself() bool {
+	_, heals := t.cluster.(setup.Healing)
+	return heals
+}
+
+// failOverDuringFault recovers from a freeze or partition that still lasts: a standby
+// takes over, and only then does the fault end. If none takes over, the old primary may continue.
+func (t *trial) failOverDuringFault(ctx context.Context, what string, end func() error) error {
+	promoter, err := experiment.As[setup.Promoter](t.env)
+	if err != nil {
+		return err
+	}
+	if err := t.restoreService(ctx, promoter.TakeOver); err != nil {
+		return err
+	}
+	if t.failoverErr != nil {
+		if err := t.endFaultAfterHold(ctx, what, end, t.runLoadWatchingFailover); err != nil {
+			return err
+		}
+		if err := t.settle(ctx); err != nil {
+			return err
+		}
+		return t.awaitWrites(ctx)
+	}
+	if err := t.awaitWrites(ctx); err != nil {
+		return err
+	}
+	if err := t.endFaultAfterHold(ctx, what, end, t.load.Run); err != nil {
+		return err
+	}
+	return t.load.Run(ctx, afterThaw)
+}
+
 // settle sees what a setup has made of a fault that is over: a plain one goes on,
 // one that heals itself may have another primary.
 func (t *trial) settle(ctx context.Context) error {
@@ -63,8 +160,8 @@ func (t *trial) settle(ctx context.Context) error {
 	began := t.current().began
 	return t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
 		rec, err := c.Settle(ctx, began)
-		if err == nil && !t.earlyFailover.Promoted.IsZero() {
-			rec.Promoted, rec.Detected, rec.How, rec.Events = t.earlyFailover.Promoted, t.earlyFailover.Detected, t.earlyFailover.How, t.earlyFailover.Events
+		if early := t.earlyFailover; err == nil && !early.Promoted.IsZero() {
+			rec.Promoted, rec.Detected, rec.How, rec.Events = early.Promoted, early.Detected, early.How, early.Events
 			t.earlyFailover = setup.Recovery{}
 		}
 		return rec, err
@@ -73,7 +170,7 @@ func (t *trial) settle(ctx context.Context) error {
 
 // recoverFromCrash sees the setup take writes again whose primary crashed.
 func (t *trial) recoverFromCrash(ctx context.Context) error {
-	if _, ok := t.cluster.(setup.Healing); ok {
+	if t.healsItself() {
 		return t.settle(ctx)
 	}
 	o, err := experiment.As[setup.Reviver](t.env)
@@ -94,19 +191,19 @@ func (t *trial) awaitWrites(ctx context.Context) error {
 	}
 	t.events = append(t.events, timelineEvent{what: "first acknowledged write", kind: result.EventFirstAck, faultNumber: len(t.injections)})
 	since := time.Now() // not from the fault on: a write may have got through before the setup stopped
-	patience := cmp.Or(t.resumeTimeout, t.env.Timeout(defaultResumeTimeout))
-	for time.Since(since) < patience {
-		first, cancel := context.WithTimeout(ctx, min(stepTimeout, patience))
-		err := t.load.WaitAck(first, since)
-		timeout := first.Err() != nil && ctx.Err() == nil
+	timeout := cmp.Or(t.resumeTimeout, t.env.Timeout(defaultResumeTimeout))
+	for time.Since(since) < timeout {
+		poll, cancel := context.WithTimeout(ctx, min(stepTimeout, timeout))
+		err := t.load.WaitAck(poll, since)
+		timedOut := poll.Err() != nil && ctx.Err() == nil
 		cancel()
 		switch {
 		case err == nil:
-			if err := t.load.Run(ctx, experiment.Seconds(t.param("after_s"))); err != nil {
+			if err := t.load.Run(ctx, t.seconds("after_s")); err != nil {
 				return err
 			}
-			return t.confirmWrites(ctx, patience)
-		case !timeout:
+			return t.confirmWrites(ctx, timeout)
+		case !timedOut:
 			return fmt.Errorf("wait for the first write after the cut: %w", err)
 		}
 		// A server that came back without its ledger will never take a write.
@@ -116,19 +213,20 @@ func (t *trial) awaitWrites(ctx context.Context) error {
 			return nil
 		}
 	}
-	t.env.Trace("no write was acknowledged within %s of the recovery", patience)
+	t.env.Trace("no write was acknowledged within %s of the recovery", timeout)
 	t.writesStopped = true
 	return nil
 }
 
 // confirmWrites waits until a write comes back that is sent from now on: a setup that
 // stopped again is not to be left before its second outage has ended.
-func (t *trial) confirmWrites(ctx context.Context, patience time.Duration) error {
-	waiting, cancel := context.WithTimeout(ctx, patience)
+func (t *trial) confirmWrites(ctx context.Context, timeout time.Duration) error {
+	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := t.load.WaitAck(waiting, time.Now())
-	if err != nil && waiting.Err() != nil && ctx.Err() == nil {
-		t.env.Trace("writes resumed, then stopped again for over %s", patience)
+	timedOut := waiting.Err() != nil && ctx.Err() == nil
+	if err != nil && timedOut {
+		t.env.Trace("writes resumed, then stopped again for over %s", timeout)
 		t.writesStopped = true
 		return nil
 	}

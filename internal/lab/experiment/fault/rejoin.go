@@ -2,7 +2,6 @@ package fault
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -58,17 +57,20 @@ func (t *trial) rejoinMember(ctx context.Context, what string, how func(context.
 		s.rejoinBegan = began
 	}
 	// One that heals itself has been at it since the fault ended, unless its host waited for this.
-	_, heals := t.cluster.(setup.Healing)
-	s.rejoinTimed = s.rejoinTimed || !heals || slices.ContainsFunc(t.env.Hosts(), func(h place.Host) bool { return !setup.Powered(h) })
+	startsNow := func() bool {
+		return !t.healsItself() || slices.ContainsFunc(t.env.Hosts(), func(h place.Host) bool { return !setup.Powered(h) })
+	}
+	s.rejoinTimed = s.rejoinTimed || startsNow()
 	rec, err := how(ctx)
 	t.addRecovery(rec)
-	if (errors.Is(err, setup.ErrNotWhole) || errors.Is(err, setup.ErrNoStart)) && ctx.Err() == nil {
+	if setupTimedOut(ctx, err, setup.ErrNotWhole) || setupTimedOut(ctx, err, setup.ErrNoStart) {
 		// It takes writes, and somebody stays away: a finding, no error.
 		t.rejoinErr = err
 		t.env.Trace("%s: %v", what, err)
 		t.addEvent(what+" (failed)", began, time.Now())
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	s.rejoined = rec

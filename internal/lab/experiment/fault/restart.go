@@ -14,28 +14,24 @@ func restart() drill {
 	return drill{
 		name: "restart", about: "restart the primary cleanly",
 		groups: restartGroups, faultSeconds: func(experiment.Params) float64 { return 1 },
-		fault: func(experiment.Params) setup.Fault { return setup.Restart },
-		inject: func(ctx context.Context, t *trial) error {
-			o, err := experiment.As[setup.Restarter](t.env)
-			if err != nil {
-				return err
-			}
-			began := time.Now()
-			err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
-				stopped, rec, err := o.Restart(ctx)
-				if !stopped.IsZero() {
-					t.markInjected(began, stopped)
-					t.addEvent("the primary shuts down", began, stopped)
-					t.addEvent("the primary starts", stopped, rec.Done)
-				}
-				return rec, err
-			})
-			if err != nil {
-				return err
-			}
-			return t.awaitWrites(ctx)
-		},
+		fault:  func(experiment.Params) setup.Fault { return setup.Restart },
+		inject: injectRestart,
 	}
+}
+
+func injectRestart(ctx context.Context, t *trial) (recoveryStep, error) {
+	restarter, err := experiment.As[setup.Restarter](t.env)
+	if err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	stopped, rec, err := restarter.Restart(ctx)
+	if !stopped.IsZero() {
+		t.markInjected(began, stopped)
+		t.addEvent("the primary shuts down", began, stopped)
+		t.addEvent("the primary starts", stopped, rec.Done)
+	}
+	return t.recoveredAs(rec, err), nil
 }
 
 // restartGroups is once, except for a failover manager that offers no restart.

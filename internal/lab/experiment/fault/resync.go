@@ -25,34 +25,49 @@ func resyncFailure() drill {
 		},
 		faultSeconds: func(experiment.Params) float64 { return 60 },
 		fault:        func(experiment.Params) setup.Fault { return setup.ResyncFailure }, power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error { return t.powerOffDuringResync(ctx) },
+		inject: injectResyncFailure,
 		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
 			return t.rejoinAll(ctx, "the resync completes")
 		},
 	}
 }
 
-func (t *trial) powerOffDuringResync(ctx context.Context) error {
+// injectResyncFailure needs a resync to interrupt. It causes one by a first power cut and failover.
+func injectResyncFailure(ctx context.Context, t *trial) (recoveryStep, error) {
 	first := t.cluster.Primary()
-	if err := t.powerOffPrimary(ctx, nil); err != nil || t.unrecovered() || t.writesStopped {
-		return err
+	failover, err := t.powerOffPrimary(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := failover(ctx); err != nil {
+		return nil, err
+	}
+	if t.isDown() {
+		return noRecovery, nil
 	}
 	source := t.cluster.Primary()
 	if err := startResync(ctx, source, first); err != nil {
-		return fmt.Errorf("start a resync: %w", err)
+		return nil, fmt.Errorf("start a resync: %w", err)
 	}
 	t.addEvent("the former primary is resynchronising", time.Now(), time.Time{})
 	t.injections = append(t.injections, &injection{})
-	if err := t.powerOffPrimary(ctx, nil); err != nil || t.unrecovered() {
-		return err
+	recovery, err := t.powerOffPrimary(ctx, nil)
+	if err != nil {
+		return nil, err
 	}
-	t.metrics["promotion_refused"] = 0
-	if t.cluster.Primary() == source {
-		t.metrics["promotion_refused"] = 1
-	}
-	t.metrics["second_recovery_ms"] = experiment.Millis(t.current().recovered.Done.Sub(t.current().began))
-	t.injections[0].recovered.How = "after a failover and a second power cut, " + t.current().recovered.How
-	return nil
+	return func(ctx context.Context) error {
+		if err := recovery(ctx); err != nil || t.unrecovered() {
+			return err
+		}
+		t.metrics["promotion_refused"] = 0
+		if t.cluster.Primary() == source {
+			t.metrics["promotion_refused"] = 1
+		}
+		second := t.current()
+		t.metrics["second_recovery_ms"] = experiment.Millis(second.recovered.Done.Sub(second.began))
+		t.injections[0].recovered.How = "after a failover and a second power cut, " + second.recovered.How
+		return nil
+	}, nil
 }
 
 func startResync(ctx context.Context, source, target place.Host) error {

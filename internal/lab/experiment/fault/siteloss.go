@@ -1,7 +1,6 @@
 package fault
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -26,43 +25,45 @@ func siteLoss() drill {
 	}
 }
 
-func injectSiteLoss(ctx context.Context, t *trial) error {
+func injectSiteLoss(ctx context.Context, t *trial) (recoveryStep, error) {
 	a, err := experiment.As[setup.Archiving](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := t.randomDelay(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	began, confirmed, err := cutPowerOfAll(ctx, t.env.Hosts())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.markInjected(began, confirmed)
 	t.addEvent("all hosts lost", began, confirmed)
 	used, err := a.Usage(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t.metrics = map[string]float64{
 		"bucket_bytes": float64(used.Bytes), "requests": float64(used.Requests),
 		"requests_per_min": float64(used.Requests) / began.Sub(used.Since).Minutes(),
 	}
-	err = t.restoreService(ctx, func(ctx context.Context) (setup.Recovery, error) {
-		// The driver's connection attempts would slow down a tool that recovers on the public port.
-		spare := a.ArchiveEnv().Spare
-		if err := inBothDirections(spare, t.env.Client, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
-			return setup.Recovery{}, err
-		}
-		took, err := a.Restore(ctx)
-		if err := cmp.Or(healPartitions(ctx, spare, t.env.Client), err); err != nil {
-			return setup.Recovery{}, err
-		}
-		t.metrics["restore_ms"] = experiment.Millis(took)
-		return setup.Recovery{How: "restored from the bucket on a spare host", Operator: true, Done: time.Now()}, nil
-	})
-	if err != nil {
-		return err
+	return t.recoverWith(func(ctx context.Context) (setup.Recovery, error) { return t.restoreOnSpare(ctx, a) }), nil
+}
+
+// restoreOnSpare restores the database from the bucket on the spare host.
+func (t *trial) restoreOnSpare(ctx context.Context, a setup.Archiving) (setup.Recovery, error) {
+	// The driver's connection attempts would slow down a tool that recovers on the public port.
+	spare := a.ArchiveEnv().Spare
+	if err := inBothDirections(spare, t.env.Client, func(p place.Partitioner, to place.Host) error { return p.Cut(ctx, to) }); err != nil {
+		return setup.Recovery{}, err
 	}
-	return t.awaitWrites(ctx)
+	took, restoreErr := a.Restore(ctx)
+	if err := healPartitions(ctx, spare, t.env.Client); err != nil {
+		return setup.Recovery{}, err
+	}
+	if restoreErr != nil {
+		return setup.Recovery{}, restoreErr
+	}
+	t.metrics["restore_ms"] = experiment.Millis(took)
+	return setup.Recovery{How: "restored from the bucket on a spare host", Operator: true, Done: time.Now()}, nil
 }

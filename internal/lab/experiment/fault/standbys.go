@@ -44,11 +44,11 @@ func loseStandbys() drill {
 			return setup.StandbyPower
 		},
 		power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error {
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) {
 			if t.env.Params["target"] == targetPostgres {
-				return t.killStandbys(ctx, int(t.param("standbys")), experiment.Seconds(t.param("hold_s")))
+				return t.killStandbys(ctx, int(t.param("standbys")), t.seconds("hold_s"))
 			}
-			return t.powerOffStandbys(ctx, int(t.param("standbys")), experiment.Seconds(t.param("hold_s")))
+			return t.powerOffStandbys(ctx, int(t.param("standbys")), t.seconds("hold_s"))
 		},
 		rejoin: rereadFailedHost,
 	}
@@ -66,28 +66,28 @@ func standbyPowerOff() drill {
 		},
 		faultSeconds: func(experiment.Params) float64 { return 2 },
 		fault:        func(experiment.Params) setup.Fault { return setup.StandbyPower }, power: true, silent: true,
-		inject: func(ctx context.Context, t *trial) error { return t.powerOffStandbys(ctx, 1, 0) },
+		inject: func(ctx context.Context, t *trial) (recoveryStep, error) { return t.powerOffStandbys(ctx, 1, 0) },
 		rejoin: rereadFailedHost,
 	}
 }
 
 // powerOffStandbys cuts the power of the first n standbys, leaves it off for hold
 // after the last one's, and brings them back. The last loss is the fault.
-func (t *trial) powerOffStandbys(ctx context.Context, n int, hold time.Duration) error {
+func (t *trial) powerOffStandbys(ctx context.Context, n int, hold time.Duration) (recoveryStep, error) {
 	o, err := experiment.As[setup.Returner](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	away := t.cluster.Standbys()[:n]
-	for i, h := range away {
+	standbys := t.cluster.Standbys()[:n]
+	for i, h := range standbys {
 		if i > 0 {
 			if err := t.load.Run(ctx, betweenLosses); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		began, confirmed, err := cutPower(ctx, h)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if i < n-1 {
 			t.load.Collector.MarkAt(began, history.MarkFault)
@@ -98,21 +98,23 @@ func (t *trial) powerOffStandbys(ctx context.Context, n int, hold time.Duration)
 	}
 	if hold > 0 {
 		if err := t.load.Run(ctx, hold); err != nil {
-			return err
+			return nil, err
 		}
 		t.recordReadLevels(ctx)
 		t.current().until = time.Now()
 		t.addEvent(fmt.Sprintf("without %s", countStandbys(n)), t.current().confirmed, t.current().until)
 	}
-	for i, h := range away {
-		what := fmt.Sprintf("standby %d rejoins", i+1)
-		err := t.rejoinMember(ctx, what, func(ctx context.Context) (setup.Recovery, error) { return o.Return(ctx, h) })
-		if err != nil {
-			return err
+	return t.thenAwaitWrites(func(ctx context.Context) error {
+		for i, h := range standbys {
+			what := fmt.Sprintf("standby %d rejoins", i+1)
+			err := t.rejoinMember(ctx, what, func(ctx context.Context) (setup.Recovery, error) { return o.Return(ctx, h) })
+			if err != nil {
+				return err
+			}
 		}
-	}
-	t.failedHost = away[n-1]
-	return t.awaitWrites(ctx)
+		t.failedHost = standbys[n-1]
+		return nil
+	}), nil
 }
 
 // recordReadLevels adds read_LEVEL_answered, 1 or 0, for a setup that has such levels.
@@ -133,10 +135,10 @@ func countStandbys(standbys int) string {
 
 // killStandbys keeps the servers of the first n standbys dead for hold, whoever
 // starts them again.
-func (t *trial) killStandbys(ctx context.Context, n int, hold time.Duration) (err error) {
+func (t *trial) killStandbys(ctx context.Context, n int, hold time.Duration) (_ recoveryStep, err error) {
 	fencer, err := experiment.As[setup.Fencer](t.env)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	began := time.Now()
 	var releases []func() error
@@ -149,29 +151,31 @@ func (t *trial) killStandbys(ctx context.Context, n int, hold time.Duration) (er
 		return errors.Join(errs...)
 	}
 	defer func() { err = errors.Join(err, end()) }()
-	away := t.cluster.Standbys()[:n]
-	for _, h := range away {
+	standbys := t.cluster.Standbys()[:n]
+	for _, h := range standbys {
 		release, err := fencer.KeepDown(ctx, h)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		releases = append(releases, release)
 	}
 	t.markInjected(began, time.Now())
-	if err := t.runLoadWatchingFailover(ctx, hold, false); err != nil {
-		return err
+	if err := t.runLoadWatchingFailover(ctx, hold); err != nil {
+		return nil, err
 	}
 	if err := end(); err != nil {
-		return err
+		return nil, err
 	}
 	t.current().until = time.Now()
 	t.addEvent(fmt.Sprintf("Postgres is kept down on %s", countStandbys(n)), began, t.current().until)
-	if err := t.settle(ctx); err != nil {
-		return err
-	}
-	if err := t.awaitWrites(ctx); err != nil || t.unrecovered() {
-		return err
-	}
-	t.failedHost = away[n-1]
-	return t.rejoinMember(ctx, "the standbys rejoin", t.cluster.Rejoin)
+	return func(ctx context.Context) error {
+		if err := t.settle(ctx); err != nil {
+			return err
+		}
+		if err := t.awaitWrites(ctx); err != nil || t.unrecovered() {
+			return err
+		}
+		t.failedHost = standbys[n-1]
+		return t.rejoinMember(ctx, "the standbys rejoin", t.cluster.Rejoin)
+	}, nil
 }

@@ -78,7 +78,9 @@ func (t *trial) addEvents(cell *result.Cell, seen []windowAcks) {
 		cell.Events = append(cell.Events, e)
 	}
 	if again, ended := cell.Metrics["again_ms"]; ended && cell.LateOutage() {
-		cell.Events = append(cell.Events, result.Event{AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, Kind: result.EventOutage, What: "no write is acknowledged"})
+		cell.Events = append(cell.Events, result.Event{
+			AtMs: again - cell.Metrics["outage_ms"], UntilMs: again, Kind: result.EventOutage, What: "no write is acknowledged",
+		})
 	}
 }
 
@@ -91,7 +93,8 @@ func boundPromotions(cell *result.Cell) {
 	}
 	for i, e := range cell.Events {
 		ack := slices.IndexFunc(cell.Events, func(a result.Event) bool { return a.Kind == result.EventFirstAck && a.Fault == e.Fault })
-		if e.Kind != result.EventPromoted || ack < 0 || e.AtMs <= cell.Events[ack].AtMs {
+		afterFirstAck := ack >= 0 && e.AtMs > cell.Events[ack].AtMs
+		if e.Kind != result.EventPromoted || !afterFirstAck {
 			continue
 		}
 		cell.Events[i].AtMs = cell.Events[ack].AtMs

@@ -200,7 +200,7 @@ func (a *actor) runTrial(t *testing.T, d drill, p experiment.Params) (*result.Ce
 	}
 	p["after_s"] = 0.1
 	tr := &trial{
-		drill: d, cluster: a, injections: []*injection{{}},
+		drill: d, cluster: a, faultsLeft: 1,
 		env:           experiment.Env{System: a, Dir: dir, Key: "1", Params: p, Trace: t.Logf, Live: func(string) {}, Client: clientHost{t: t, actor: a}, Kind: setup.Kind{Name: "actor"}},
 		resumeTimeout: 200 * time.Millisecond,
 		metrics:       map[string]float64{},
@@ -213,12 +213,14 @@ func (a *actor) runTrial(t *testing.T, d drill, p experiment.Params) (*result.Ce
 	if err := tr.load.Collector.WaitAcks(ctx, 10); err != nil {
 		t.Fatal(err)
 	}
-	err = d.inject(ctx, tr)
+	recovery, err := tr.inject(ctx)
 	if err == nil {
-		err = tr.readSurvivors(ctx)
+		_, err = tr.recover(ctx, recovery)
 	}
-	err = errors.Join(err, tr.load.Stop(ctx))
-	cells, err := tr.outcome(err)
+	if err != nil {
+		return nil, tr.abort(ctx, err)
+	}
+	cells, err := tr.check(ctx)
 	if len(cells) == 0 {
 		return nil, err
 	}
