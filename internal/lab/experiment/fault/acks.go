@@ -12,17 +12,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 )
 
-// window is the time of one strike, from when it was complete until what lasted
-// ended (before from: nothing lasts).
+// window is the time during which one fault was in effect, on the history's clock.
+// For a fault without a duration, until is before from.
 type window struct{ from, until time.Duration }
 
-// windowAcks is what the drivers saw of one window.
+// windowAcks counts the acknowledgements of one window.
 type windowAcks struct {
-	firstAck        time.Duration // of the outside driver: of a write sent from from on, -1 for none before the next window
-	outside, beside int           // acks within the window of writes sent in it
+	firstAck        time.Duration // the main driver's first ack of a write sent between from and the next window, or -1
+	outside, beside int           // writes sent and acknowledged within the window, by the main and the second driver
 }
 
-// countAcksInFile reads a history for what happened in each of the windows, which are in order.
+// countAcksInFile counts a history's acknowledgements for each window. The windows must be in order.
 func countAcksInFile(dir, historyFile string, windows []window) ([]windowAcks, error) {
 	h, err := history.Open(filepath.Join(dir, historyFile))
 	if err != nil {
@@ -58,7 +58,7 @@ func countAcks(h check.Events, windows []window) ([]windowAcks, error) {
 	}
 }
 
-// countAck books one ack of a write that was sent at sent.
+// countAck adds one acknowledgement to the last window that began before its write was sent.
 func countAck(seen []windowAcks, windows []window, sent time.Duration, e *history.Event) {
 	for i := len(windows) - 1; i >= 0; i-- {
 		w := windows[i]
@@ -74,6 +74,6 @@ func countAck(seen []windowAcks, windows []window, sent time.Duration, e *histor
 		} else if e.At <= w.until {
 			seen[i].beside++
 		}
-		return // a write counts for the latest strike before it
+		return
 	}
 }

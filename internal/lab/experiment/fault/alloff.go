@@ -16,8 +16,7 @@ const (
 	stalestFirst = "stalest-first"
 	seeded       = "seeded"
 
-	// stalestLag is how long the stalest standby hears nothing before the power
-	// of all is cut.
+	// stalestLag is how long one standby is partitioned before the power cut.
 	stalestLag = time.Second
 )
 
@@ -53,7 +52,7 @@ func injectAllOff(ctx context.Context, t *trial) (recoveryStep, error) {
 	if n := len(standbys); n > 0 {
 		stalest = standbys[n-1]
 	}
-	if len(standbys) > 1 { // a single one that hears nothing would only hold the writes up
+	if len(standbys) > 1 { // partitioning the only standby would just block commits
 		if staleBegan, err = t.lagStandbys(ctx, stalestLag, primary, stalest); err != nil {
 			return nil, err
 		}
@@ -77,8 +76,7 @@ func injectAllOff(ctx context.Context, t *trial) (recoveryStep, error) {
 	return t.recoverWith(func(ctx context.Context) (setup.Recovery, error) { return o.RecoverAll(ctx, order) }), nil
 }
 
-// powerOnOrder is the order in which hosts get their power back: drawn by the seed,
-// and with the stalest one before all others where that is asked for.
+// powerOnOrder shuffles the hosts by the seed. With the order "stalest-first", the most lagged host comes first.
 func powerOnOrder(order any, seed uint64, all []place.Host, stalest place.Host) []place.Host {
 	var out, rest []place.Host
 	for _, h := range all {

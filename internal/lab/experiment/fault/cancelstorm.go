@@ -11,13 +11,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// stormLag is how long the standbys hear nothing at the end of a storm: what is
-// cancelled then is on the primary alone, whose power goes next.
+// stormLag is how long the standbys are partitioned before the power cut. Commits that are
+// cancelled in that time exist only on the primary.
 const stormLag = time.Second
 
-// cancelStorm cancels commits that wait for their standbys. Postgres then says
-// that the transaction is committed, with a warning: what is counted as
-// acknowledged all the same is lost with the primary.
+// cancelStorm cancels commits that wait for a synchronous standby, then cuts the primary's power.
+// Postgres reports such a commit as successful, with a warning. A client that takes it
+// for an acknowledgement loses it with the primary.
 func cancelStorm() drill {
 	return drill{
 		name: "cancel-storm", about: "cancel synchronous replication waits (pg_cancel_backend), then cut the primary's power",

@@ -46,8 +46,8 @@ func (t *trial) check(ctx context.Context) ([]result.Cell, error) {
 	return []result.Cell{*cell}, nil
 }
 
-// readSurvivors ends the load and reads what is there, before and after the setup
-// is at full strength again.
+// readSurvivors stops the load and reads the surviving ids on the primary. It then rejoins the
+// failed members and, if the drill asks for it, reads the ids again. Each read is saved.
 func (t *trial) readSurvivors(ctx context.Context) error {
 	t.survivors.WindowMs = min(sustainedWindow, t.seconds("after_s")).Milliseconds()
 	if err := t.load.Stop(ctx); err != nil {
@@ -62,7 +62,7 @@ func (t *trial) readSurvivors(ctx context.Context) error {
 		t.survivors.Add(check.FirstScan, nil)
 		t.survivors.Add(check.FirstIndex, nil)
 	}
-	// What is on disk now stands, whatever the mending comes to.
+	// Save before the rejoin, so that a loss counts even if the lab fails later.
 	if err := t.saveSurvivors(); err != nil || t.survivors.Why != "" {
 		return err
 	}
@@ -71,7 +71,7 @@ func (t *trial) readSurvivors(ctx context.Context) error {
 		return err
 	}
 	if t.rejoinErr != nil {
-		second.host = nil // who did not come back cannot be read
+		second.host = nil // read the primary instead
 	}
 	if err := t.readIDs(ctx, second.host, check.SecondScan, check.SecondIndex); err != nil {
 		return err
@@ -79,9 +79,9 @@ func (t *trial) readSurvivors(ctx context.Context) error {
 	return t.saveSurvivors()
 }
 
-// readIDs reads the ids by scan and by index. A server that cannot give them out
-// has none, and neither has a setup of which no server takes writes any more; a
-// connection that the lab itself cannot make is the lab's failure.
+// readIDs adds the ids on host (the primary if nil) to the survivors, by sequential scan and by index.
+// If the data is unreadable or no server is up, the read is empty, so every acknowledged write
+// counts as lost. Any other error is a failure of the lab.
 func (t *trial) readIDs(ctx context.Context, host place.Host, scan, index check.Source) error {
 	ids, err := t.readOnce(ctx, host)
 	for began := time.Now(); errors.Is(err, setup.ErrTransient) && time.Since(began) < t.env.Timeout(transientReadTimeout); {
@@ -112,6 +112,7 @@ func (t *trial) readIDs(ctx context.Context, host place.Host, scan, index check.
 	return nil
 }
 
+// readOnce queries the ledger table, without retries.
 func (t *trial) readOnce(ctx context.Context, host place.Host) (ids map[setup.Scan][]uint64, err error) {
 	ids = map[setup.Scan][]uint64{}
 	sink := func(s setup.Scan, id uint64) { ids[s] = append(ids[s], id) }
@@ -125,6 +126,7 @@ func (t *trial) readOnce(ctx context.Context, host place.Host) (ids map[setup.Sc
 	return ids, o.SurvivorsOn(ctx, host, experiment.LedgerTable, sink)
 }
 
+// saveSurvivors writes the reads so far beside the history, where judge and `lab recheck` find them.
 func (t *trial) saveSurvivors() error {
 	t.survivors.Cell, t.survivors.Beside = t.unjudgedCell(), t.load.Beside()
 	err := t.survivors.Write(t.env.Dir, experiment.HistoryFile(t.env.Key))
@@ -132,7 +134,8 @@ func (t *trial) saveSurvivors() error {
 	return err
 }
 
-// judge turns the evidence of a trial into a cell.
+// judge builds the cell. The verdict comes from the saved history and survivors alone:
+// experiment.Judge reads both files, and package check compares them.
 func (t *trial) judge() (*result.Cell, error) {
 	cell := t.unjudgedCell()
 	if err := experiment.JudgeCell(t.env.Dir, cell, t.load.Beside()); err != nil {
@@ -154,7 +157,7 @@ func (t *trial) judge() (*result.Cell, error) {
 	return cell, nil
 }
 
-// unjudgedCell is what the trial's cell says before it is judged.
+// unjudgedCell returns a cell with the fault, the setup's promise and the history's path.
 func (t *trial) unjudgedCell() *result.Cell {
 	fault := t.fault()
 	b := t.env.System.Promise(fault)

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// diskFull leaves the primary's disk no room for a while.
+// diskFull fills the primary's disk for hold_s.
 func diskFull() drill {
 	return drill{
 		name: "disk-full", about: "fill the primary's disk temporarily",
@@ -35,7 +35,7 @@ func diskFull() drill {
 	}
 }
 
-// diskHang keeps everything waiting that asks anything of the primary's disk.
+// diskHang blocks all I/O on the primary's disk for hold_s.
 func diskHang() drill {
 	return drill{
 		name: "disk-hang", about: "hang the primary's disk temporarily",
@@ -51,7 +51,7 @@ func diskHang() drill {
 	}
 }
 
-// injectDiskFault changes the primary's disk for hold_s and changes it back.
+// injectDiskFault applies settings to the primary's disk for hold_s, and then applies undo.
 func (t *trial) injectDiskFault(ctx context.Context, what string, settings faultSettings, undo map[string]string) (recoveryStep, error) {
 	primary := t.cluster.Primary()
 	d, ok := primary.(place.DiskController)

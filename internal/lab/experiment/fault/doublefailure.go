@@ -10,12 +10,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// targetSuccessor is the target of a second failure that strikes the one who has
-// just taken over.
+// targetSuccessor makes the second failure hit the new primary.
 const targetSuccessor = "successor"
 
-// doubleFailure takes two of three hosts away: more than a quorum of one can
-// bear without standing still, and nothing may be lost when they are back.
+// doubleFailure cuts the power of two of three hosts. Writes may stop, but no acknowledged
+// write may be missing once the hosts are back.
 func doubleFailure() drill {
 	return drill{
 		name: "double-failure", about: "cut the power of the primary and of a standby or the new primary",
@@ -61,9 +60,9 @@ func (t *trial) powerOffPrimaryAndSuccessor(ctx context.Context) (recoveryStep, 
 	if err != nil {
 		return nil, err
 	}
-	t.markInjected(began, confirmed) // the outage begins here, whoever else fails during it
+	t.markInjected(began, confirmed) // times count from the first cut
 	rec, err := t.cluster.Recover(ctx)
-	if setupTimedOut(ctx, err, setup.ErrNoStart) { // there is no successor to strike: the first failure was enough
+	if setupTimedOut(ctx, err, setup.ErrNoStart) { // the first failover failed, so there is no new primary
 		t.addEvent("power cut on the primary", began, confirmed)
 		t.markUnrecovered(err)
 		return noRecovery, nil
@@ -80,13 +79,12 @@ func (t *trial) powerOffPrimaryAndSuccessor(ctx context.Context) (recoveryStep, 
 	t.addPromotion(rec.Promoted)
 	t.addEvent("power cut on the new primary", began2, confirmed2)
 	if !t.healsItself() {
-		return t.keepDown(ctx, []place.Host{second}) // the script knows who was the primary last
+		return t.keepDown(ctx, []place.Host{second}) // the script knows the last primary
 	}
 	return t.keepDown(ctx, []place.Host{first, second}) // the stale one first
 }
 
-// keepDown leaves hosts away for a while, brings them back in that order and
-// sees the setup write again.
+// keepDown leaves the failed hosts off for hold_s. Its recovery step powers them on in the given order.
 func (t *trial) keepDown(ctx context.Context, order []place.Host) (recoveryStep, error) {
 	o, err := experiment.As[setup.ColdStarter](t.env)
 	if err != nil {

@@ -1,4 +1,8 @@
 // Package fault holds the experiments that inject a fault into a setup under load.
+//
+// A drill defines one such experiment, and a trial is one run of it. Start with
+// trial.run in trial.go, which shows the five phases: set up, load, inject, recover
+// and check. ../../DESIGN.md explains how they detect a lost write.
 package fault
 
 import (
@@ -45,23 +49,27 @@ func Experiments() []experiment.Experiment {
 	}
 }
 
-// drill is an experiment in which a fault strikes a setup under load.
+// drill defines one fault experiment. A trial is one run of it.
 type drill struct {
 	name, about string
-	keys        []string           // its own study keys
-	requires    []place.Capability // beside CanFault, and CanPower if power is set
-	// groups lists what tells the drill's groups apart; none if it does not fit.
-	groups       func(spec config.Experiment, on setup.Kind) []experiment.Params
-	faultSeconds func(p experiment.Params) float64 // seconds of one strike, without the load before and after
-	fault        func(p experiment.Params) setup.Fault
-	power        bool // hosts lose their power
-	silent       bool // nobody is told: the network goes first
-	// archive is set if the drill ends with a restore, after which the setup is redeployed.
-	archive bool
-	// beside says whether a second driver runs on the primary's host.
+	keys        []string           // study keys beyond those of every drill
+	requires    []place.Capability // beyond CanFault, and CanPower if power is set
+
+	// groups returns the parameters of each group of cells, or none if the drill does not apply to the setup.
+	groups func(spec config.Experiment, on setup.Kind) []experiment.Params
+	// faultSeconds estimates the duration of one fault, without the load before and after it.
+	faultSeconds func(p experiment.Params) float64
+	// fault selects the setup's promise.
+	fault func(p experiment.Params) setup.Fault
+	// secondDriver reports whether a driver also runs on the primary's host, to detect split brain. It may be nil.
 	secondDriver func(p experiment.Params) bool
+
+	power   bool // hosts lose power
+	silent  bool // peers get no FIN or RST
+	archive bool // the drill ends with a restore, after which the setup is redeployed
+
 	// inject applies the fault, calls markInjected and returns the step that recovers from it.
-	// If the fault has a duration, inject also waits for that and ends the fault.
+	// If the fault has a duration, inject also waits for that.
 	inject func(ctx context.Context, t *trial) (recoveryStep, error)
 	// rejoin brings failed members back and says where to read the survivors again. It may be nil.
 	// It runs under load before a repeated fault, and between the two reads of the check phase.
@@ -85,7 +93,7 @@ func (d drill) Keys() []string {
 func (d drill) Requires(_ config.Experiment, p experiment.Params) []place.Capability {
 	all := []place.Capability{place.CanFault}
 	if p["target"] == targetAgent || p["target"] == targetPostgres {
-		return all // the host itself is left alone
+		return all // only a process is affected
 	}
 	if d.power {
 		all = append(all, place.CanPower)
@@ -118,7 +126,7 @@ func (d drill) Groups(spec config.Experiment, on setup.Kind) []experiment.Params
 func (d drill) Estimate(spec config.Experiment, p experiment.Params) time.Duration {
 	around := 5.0 // starting the load, recovery, reading, the former primary's return
 	if heals, ok := p["heals_s"].(float64); ok {
-		around += heals + 5 // it comes back by itself, which takes its time
+		around += heals + 5 // automatic failover
 	}
 	faults := float64(repeats(p))
 	perFault := experiment.OrDefault(spec.After, afterSeconds) + around + d.faultSeconds(p)

@@ -119,7 +119,7 @@ func (r *tape) write(id uint64, sent, at time.Duration, o history.Outcome) {
 	r.events = append(r.events, history.Event{Kind: history.KindIntent, ID: id, At: sent}, history.Event{Kind: history.KindOutcome, ID: id, At: at, Outcome: o})
 }
 
-// TestCountAcks: acks count for the strike that their write was sent after, and only
+// TestCountAcks: acks count for the fault that their write was sent after, and only
 // those of the driver on the client's host say that writes work again.
 func TestCountAcks(t *testing.T) {
 	var r tape

@@ -11,9 +11,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// freeze stops every program of the primary's host for a while. Where a standby
-// is promoted meanwhile, a driver beside the former primary is frozen with it:
-// whatever that one is told afterwards must be true.
+// freeze suspends every process on the primary's host for hold_s. If a standby is promoted
+// meanwhile, a second driver is frozen with the old primary. Any write that it gets
+// acknowledged after the thaw must survive.
 func freeze() drill {
 	return drill{
 		name: "freeze", about: "freeze the primary's host temporarily, with or without a failover",
@@ -36,13 +36,13 @@ func freeze() drill {
 			}
 			return setup.Freeze
 		},
-		silent:       true, // it says nothing to anybody, no goodbye either
+		silent:       true, // a frozen host closes no connections
 		secondDriver: func(p experiment.Params) bool { return p["promote"] == true },
 		inject:       injectFreeze, rejoin: rejoinFormerPrimary,
 	}
 }
 
-// targetAgent is the target of a freeze of the agent, its Postgres alive.
+// targetAgent freezes only the agent. Its Postgres keeps running.
 const targetAgent = "agent"
 
 func injectFreeze(ctx context.Context, t *trial) (recoveryStep, error) {
@@ -62,7 +62,7 @@ func injectFreeze(ctx context.Context, t *trial) (recoveryStep, error) {
 	return t.holdFault(ctx, "the primary's host is frozen", func() error { return f.Thaw(ctx) })
 }
 
-// freezeAgent stops the program that watches over Postgres, and it alone.
+// freezeAgent suspends the failover agent on h.
 func (t *trial) freezeAgent(ctx context.Context, h place.Host) (recoveryStep, error) {
 	c, ok := t.cluster.(setup.Supervised)
 	if !ok {

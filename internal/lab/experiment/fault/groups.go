@@ -8,15 +8,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// singleGroup is one group without params of its own.
+// singleGroup returns one group without parameters.
 func singleGroup(config.Experiment, setup.Kind) []experiment.Params { return []experiment.Params{{}} }
 
-// holdGroup is one group of a fault that lasts for a set time.
+// holdGroup returns one group for a fault that lasts hold_s.
 func holdGroup(spec config.Experiment, _ setup.Kind) []experiment.Params {
 	return []experiment.Params{{"hold_s": spec.Hold}}
 }
 
-// failoverGroup is one group where the setup heals itself.
+// failoverGroup returns one group if the setup has automatic failover.
 func failoverGroup(_ config.Experiment, on setup.Kind) []experiment.Params {
 	if on.Heals == 0 {
 		return nil
@@ -24,7 +24,7 @@ func failoverGroup(_ config.Experiment, on setup.Kind) []experiment.Params {
 	return []experiment.Params{{}}
 }
 
-// groupIfListed is one group for a setup that names the fault explicitly.
+// groupIfListed gives one group to a setup that lists f among its faults.
 func groupIfListed(f setup.Fault) func(config.Experiment, setup.Kind) []experiment.Params {
 	return func(spec config.Experiment, on setup.Kind) []experiment.Params {
 		if !slices.Contains(on.Faults, f) {
@@ -34,9 +34,8 @@ func groupIfListed(f setup.Fault) func(config.Experiment, setup.Kind) []experime
 	}
 }
 
-// promoteGroups adds to params whether a standby is promoted, which takes one. A
-// setup that heals itself promotes one when it sees fit: the fault then lasts
-// until it has.
+// promoteGroups returns p once for each value of "promote" that the setup supports.
+// With automatic failover, a fault with promote=true lasts until the setup has promoted a standby.
 func promoteGroups(spec config.Experiment, on setup.Kind, p experiment.Params) []experiment.Params {
 	var gs []experiment.Params
 	for _, promote := range spec.Promote {
@@ -53,7 +52,7 @@ func promoteGroups(spec config.Experiment, on setup.Kind, p experiment.Params) [
 	return gs
 }
 
-// archiveGroups is one group with the setup's upload interval, or none if it has no archive.
+// archiveGroups returns one group with the setup's upload interval, or none if it has no archive.
 func archiveGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	switch {
 	case on.NewArchiving == nil:
@@ -64,5 +63,5 @@ func archiveGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	return []experiment.Params{{"interval_ms": int(on.ArchiveInterval.Milliseconds())}}
 }
 
-// holdSeconds is how long a fault takes that lasts.
+// holdSeconds estimates the duration of a fault that lasts hold_s.
 func holdSeconds(p experiment.Params) float64 { return p["hold_s"].(float64) + afterThaw.Seconds() }

@@ -10,8 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// hostLost cuts the power of the primary's host, which comes back with an empty
-// disk.
+// hostLost cuts the primary's power and wipes its disk.
 func hostLost() drill {
 	return drill{
 		name: "host-lost", about: "cut the primary's power and wipe its disk",
@@ -20,7 +19,7 @@ func hostLost() drill {
 		fault: func(experiment.Params) setup.Fault { return setup.HostLost }, power: true, silent: true,
 		inject: injectHostLost,
 		rejoin: func(ctx context.Context, t *trial) (secondRead, error) {
-			// The copy is what is to be trusted next: it is read, not the primary again.
+			// Read the wiped host, whose data was recloned.
 			former := t.failedHost
 			r, err := rejoinFormerPrimary(ctx, t)
 			if r.host != nil {

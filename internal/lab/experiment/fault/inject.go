@@ -32,8 +32,8 @@ type injection struct {
 // current returns the latest injection.
 func (t *trial) current() *injection { return t.injections[len(t.injections)-1] }
 
-// fault is what is done to the setup: a host whose disk is wiped with its power
-// is lost when it loses it.
+// fault returns the fault whose promise applies. A power cut destroys an ephemeral disk,
+// so it counts as the loss of the host there.
 func (t *trial) fault() setup.Fault {
 	f := t.drill.fault(t.env.Params)
 	if f == setup.HostPower && t.env.Volume == place.Instance {
@@ -42,7 +42,7 @@ func (t *trial) fault() setup.Fault {
 	return f
 }
 
-// markInjected notes when the fault began and when it was complete.
+// markInjected records in the history when the fault began and when it was fully in effect.
 func (t *trial) markInjected(began, confirmed time.Time) {
 	t.current().began, t.current().confirmed = began, confirmed
 	t.load.Collector.MarkAt(began, history.MarkCut)
@@ -64,7 +64,7 @@ func cutPower(ctx context.Context, h place.Host) (began, confirmed time.Time, er
 	return began, confirmed, err
 }
 
-// cutPowerOfAll cuts the power of all hosts at the same time.
+// cutPowerOfAll cuts the power of all hosts concurrently. It returns the earliest start and the latest confirmation.
 func cutPowerOfAll(ctx context.Context, all []place.Host) (began, confirmed time.Time, err error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -118,9 +118,8 @@ func (t *trial) endFaultAfterHold(ctx context.Context, what string, end func() e
 	return nil
 }
 
-// runLoadWatchingFailover lets the load go on for d. Meanwhile it looks whether a setup that heals
-// itself has another member take over: looked for afterwards, it would seem to
-// have come as late. known says that this was seen already.
+// runLoadWatchingFailover runs the load for d, and records an automatic failover during
+// that time in earlyFailover. Polling only afterwards would date the failover too late.
 func (t *trial) runLoadWatchingFailover(ctx context.Context, d time.Duration) error {
 	c, ok := t.cluster.(setup.Promoter)
 	if !ok || !t.healsItself() {
@@ -131,7 +130,7 @@ func (t *trial) runLoadWatchingFailover(ctx context.Context, d time.Duration) er
 	go func() {
 		rec, err := c.TakeOver(watching)
 		if err != nil {
-			rec = setup.Recovery{} // nobody did
+			rec = setup.Recovery{} // no failover
 		}
 		seen <- rec
 	}()

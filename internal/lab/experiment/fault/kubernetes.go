@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// podDelete deletes the primary's pod. That is a clean shutdown which Kubernetes
-// knows of at once, so it says nothing about a power cut.
+// podDelete deletes the primary's pod. That is a clean shutdown, which Kubernetes
+// detects at once, so it proves nothing about a power cut.
 func podDelete() drill {
 	return drill{
 		name: "pod-delete", about: "delete the primary's pod: a clean shutdown, not a power cut",

@@ -12,8 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// withoutTimes takes the times out of a cell during which the lab itself stood
-// still: what was lost holds all the same.
+// withoutTimes removes the timings from a cell during which the lab stalled. The counts of lost writes stay valid.
 func withoutTimes(cell *result.Cell, stalled time.Duration) {
 	for m := range cell.Metrics {
 		isTiming := strings.HasSuffix(m, "_ms") && m != "lost_ms"
@@ -26,8 +25,8 @@ func withoutTimes(cell *result.Cell, stalled time.Duration) {
 	cell.Why += fmt.Sprintf(" The lab stalled for %.1f s (the machine was overloaded or suspended), so the cell has no timings.", stalled.Seconds())
 }
 
-// addMetrics adds what happened, in ms after the beginning of the first strike,
-// and what the lab saw first-hand.
+// addMetrics adds the timeline and the metrics that the lab observed itself.
+// Times are in ms after the start of the first fault.
 func (t *trial) addMetrics(cell *result.Cell) error {
 	var windows []window
 	for _, s := range t.injections {
@@ -96,7 +95,7 @@ func (t *trial) recoveryMode() result.RecoveryMode {
 	return result.RecoveryAutomatic
 }
 
-// describeRecovery says how the setup came back from the first strike.
+// describeRecovery returns the cell's sentence on how the setup recovered from the first fault.
 func (t *trial) describeRecovery() string {
 	s := t.injections[0]
 	how := s.recovered.How

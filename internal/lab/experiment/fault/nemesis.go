@@ -17,9 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// nemesis strikes with faults of all kinds, drawn from the cell's seed, for
-// hold_s. Then all is healed, which is the moment that times count from: how
-// long until the setup takes writes again.
+// nemesis injects random faults for hold_s, drawn from the cell's seed, and then ends them all.
+// The cell's times count from that moment.
 func nemesis() drill {
 	return drill{
 		name: result.Storm, about: "inject a seeded random sequence of faults",
@@ -45,17 +44,17 @@ func nemesis() drill {
 	}
 }
 
-// nemesisRun carries a plan out, one moment after the other.
+// nemesisRun executes a plan of faults.
 type nemesisRun struct {
 	t       *trial
 	setup   setup.Supervised
 	hosts   []place.Host         // the last known primary first
-	active  map[int]*activeFault // by the stroke's number in the plan
+	active  map[int]*activeFault // by number in the plan
 	counts  map[string]int
 	skipped int
 }
 
-// activeFault is a stroke that lasts.
+// activeFault is an injected fault that has not ended yet.
 type activeFault struct {
 	host  place.Host
 	what  string
@@ -63,7 +62,7 @@ type activeFault struct {
 	end   func(context.Context) error
 }
 
-// errImpossibleNow says that a stroke cannot be dealt as things stand, which is nobody's failure.
+// errImpossibleNow means that a fault cannot be injected in the current state. The fault is skipped.
 var errImpossibleNow = errors.New("not possible in the current state")
 
 func injectNemesis(ctx context.Context, t *trial) (_ recoveryStep, err error) {
@@ -120,7 +119,7 @@ func (n *nemesisRun) follow(ctx context.Context, plan []plannedFault) (err error
 			}
 		}
 		if late := time.Since(began) - m.at; late > experiment.StallThreshold {
-			began = began.Add(late) // what was planned apart does not come at once
+			began = began.Add(late) // after a stall, keep the planned distance between faults
 		}
 		if m.begins {
 			err = n.begin(ctx, m.fault, plan[m.fault])
@@ -143,7 +142,7 @@ func (n *nemesisRun) metrics() map[string]float64 {
 	return m
 }
 
-// begin deals one stroke. What cannot be dealt right now is counted, not an error.
+// begin injects one planned fault, or counts it as skipped if that is impossible now.
 func (n *nemesisRun) begin(ctx context.Context, number int, s plannedFault) error {
 	h := n.target(ctx, s.role)
 	if h == nil {
@@ -175,14 +174,14 @@ func (n *nemesisRun) begin(ctx context.Context, number int, s plannedFault) erro
 	return nil
 }
 
-// target is the host in a role as things stand, or the next one that is well;
-// nil if none is.
+// target returns the host that has the role now or, if it has an active fault, the next one
+// that has none. It returns nil if every host has one.
 func (n *nemesisRun) target(ctx context.Context, role int) place.Host {
-	looking, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	lookup, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	all := n.hosts
 	if l, ok := n.setup.(setup.Locator); ok {
-		if i := slices.Index(all, l.CurrentPrimary(looking)); i > 0 { // without a primary, the last one counts
+		if i := slices.Index(all, l.CurrentPrimary(lookup)); i > 0 { // without a primary, keep the last known one
 			all[0], all[i] = all[i], all[0]
 		}
 	}
@@ -204,7 +203,7 @@ func (n *nemesisRun) hasActiveFault(h place.Host) bool {
 	return false
 }
 
-// apply does it to h; end undoes what lasts.
+// apply injects the fault into h. It returns the function that ends it, or nil if it has no duration.
 func (n *nemesisRun) apply(ctx context.Context, s plannedFault, h place.Host) (end func(context.Context) error, err error) {
 	switch s.kind {
 	case kindPower:
@@ -222,7 +221,7 @@ func (n *nemesisRun) apply(ctx context.Context, s plannedFault, h place.Host) (e
 			return nil, errors.Join(errImpossibleNow, err)
 		}
 		return func(context.Context) error {
-			_ = n.setup.SignalAgent(h, sigcont) // it may have ended: killed by what watches it
+			_ = n.setup.SignalAgent(h, sigcont) // its watchdog may have killed it
 			return nil
 		}, nil
 	case kindAgentKill:
@@ -261,7 +260,7 @@ func (n *nemesisRun) isolate(ctx context.Context, ways string, h place.Host) (fu
 	return func(ctx context.Context) error { return healPartitions(ctx, h, others...) }, nil
 }
 
-// switchOver asks for another primary, which a setup that is not whole may refuse.
+// switchOver requests a switchover. A degraded setup may refuse it.
 func (n *nemesisRun) switchOver(ctx context.Context) error {
 	sw, ok := n.setup.(setup.Switcher)
 	if !ok || len(n.active) > 0 {
@@ -275,7 +274,7 @@ func (n *nemesisRun) switchOver(ctx context.Context) error {
 	return nil
 }
 
-// heal undoes a stroke that was dealt.
+// heal ends the fault with this number in the plan, if it is active.
 func (n *nemesisRun) heal(ctx context.Context, number int) error {
 	a := n.active[number]
 	if a == nil {

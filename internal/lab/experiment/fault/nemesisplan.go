@@ -9,18 +9,18 @@ import (
 
 // The kinds of faults that a nemesis draws from.
 const (
-	kindPower        = "power"         // a host loses its power and gets it back
-	kindFreeze       = "freeze"        // every program of a host stops and goes on
-	kindAgentFreeze  = "agent-freeze"  // its agent alone does
-	kindAgentKill    = "agent-kill"    // the agent dies; a service manager starts it again
-	kindPostgresKill = "postgres-kill" // the server's postmaster dies
-	kindPartition    = "partition"     // a host is cut off from the others of the setup
-	kindDiskHang     = "disk-hang"     // a host's disk answers nothing
-	kindSwitchover   = "switchover"    // the setup is asked for another primary
+	kindPower        = "power"         // cut a host's power, then restore it
+	kindFreeze       = "freeze"        // suspend every process of a host
+	kindAgentFreeze  = "agent-freeze"  // suspend only its agent
+	kindAgentKill    = "agent-kill"    // kill the agent; a service manager restarts it
+	kindPostgresKill = "postgres-kill" // kill the postmaster
+	kindPartition    = "partition"     // isolate a host from the setup's other hosts
+	kindDiskHang     = "disk-hang"     // block all I/O on a host's disk
+	kindSwitchover   = "switchover"    // request a switchover
 )
 
-// faultKinds with how often each is drawn. A loss of power is what most setups
-// are made for, so it comes most often.
+// faultKinds holds the weight with which each kind is drawn. Power cuts are the most frequent,
+// because most setups are designed for them.
 var faultKinds = []struct {
 	kind   string
 	weight int
@@ -33,9 +33,9 @@ var faultKinds = []struct {
 // plannedFault is one fault of a nemesis.
 type plannedFault struct {
 	kind string
-	at   time.Duration // from the beginning
-	hold time.Duration // 0 for what does not last
-	role int           // whom: 0 the primary, else a standby, as they are then
+	at   time.Duration // after the start of the plan
+	hold time.Duration // 0 for a fault without a duration
+	role int           // 0 is the primary, others are standbys; resolved at injection
 	ways string        // of a partition
 }
 
@@ -44,14 +44,13 @@ func (s plannedFault) end() time.Duration { return s.at + s.hold }
 const (
 	shortestHold = 200 * time.Millisecond
 	firstFaultAt = time.Second
-	overlapShare = 0.25 // of strokes begin while another one lasts
-	primaryShare = 0.5  // of strokes are at the primary
+	overlapShare = 0.25 // probability that a second fault starts during a fault
+	primaryShare = 0.5  // probability that a fault hits the primary
 )
 
-// planNemesis draws faults for a time of length, on a setup of so many hosts that
-// needs up to heals to fail over. At most two last at a time, and never on one
-// host; after both the setup is left alone for a while. It is a function of
-// its arguments alone.
+// planNemesis draws faults for the duration length. heals is the setup's longest failover time.
+// At most two faults overlap, never on one host, and a pause follows them.
+// The same arguments always give the same plan.
 func planNemesis(seed uint64, length time.Duration, hosts int, heals time.Duration) []plannedFault {
 	rnd := rand.New(rand.NewPCG(seed, 0x6e656d65736973))
 	longest := min(length/4, max(2*time.Second, heals*3/2))
@@ -93,7 +92,7 @@ func drawFault(rnd *rand.Rand, hosts int, longest time.Duration) plannedFault {
 	}
 	s := plannedFault{kind: faultKinds[i].kind}
 	if faultKinds[i].lasts {
-		// As many short ones as long ones: each factor is as likely as any other.
+		// Durations are log-uniform.
 		span := math.Log(max(1, float64(longest)/float64(shortestHold)))
 		s.hold = time.Duration(float64(shortestHold) * math.Exp(rnd.Float64()*span)).Round(time.Millisecond)
 	}
@@ -106,14 +105,14 @@ func drawFault(rnd *rand.Rand, hosts int, longest time.Duration) plannedFault {
 	return s
 }
 
-// planStep is the beginning or the end of a stroke.
+// planStep is the start or the end of a planned fault.
 type planStep struct {
 	at     time.Duration
 	fault  int
 	begins bool
 }
 
-// planSteps are those of a plan, in order.
+// planSteps returns the starts and ends of a plan's faults, in order of time.
 func planSteps(plan []plannedFault) []planStep {
 	var steps []planStep
 	for i, s := range plan {

@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 )
 
-// lagStandbys makes standbys lag: for as long as lag nothing reaches them from the
-// primary, or it from them. began is zero when there is no lag.
+// lagStandbys partitions the standbys from the primary and runs the load for lag.
+// The caller heals the partition. If lag is 0, it does nothing and began is zero.
 func (t *trial) lagStandbys(ctx context.Context, lag time.Duration, primary place.Host, standbys ...place.Host) (began time.Time, err error) {
 	if lag == 0 {
 		return began, nil
@@ -41,7 +41,7 @@ func cutLink(ctx context.Context, ways any, primary, other place.Host) error {
 	return errors.Join(p.Cut(ctx, other), o.Cut(ctx, primary))
 }
 
-// healPartitions undoes every cut between a host and others.
+// healPartitions restores the links between h and each of the others.
 func healPartitions(ctx context.Context, h place.Host, others ...place.Host) error {
 	for _, o := range others {
 		if err := inBothDirections(h, o, func(p place.Partitioner, to place.Host) error { return p.Heal(ctx, to) }); err != nil {

@@ -11,16 +11,16 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// The ways of a partition.
+// The directions of a partition.
 const (
 	bothWays    = "both"
-	fromPrimary = "from-primary" // what the primary sends is lost
-	toPrimary   = "to-primary"   // what is sent to the primary is lost
+	fromPrimary = "from-primary" // packets from the primary are dropped
+	toPrimary   = "to-primary"   // packets to the primary are dropped
 )
 
-// partition cuts the primary's host off from its standbys for a while. Where a
-// standby is promoted meanwhile, or there is none, it is cut off from the client
-// too, and a second driver beside it goes on writing to it.
+// partition isolates the primary from its standbys for hold_s. If a standby is promoted meanwhile,
+// or there is none, the primary is also isolated from the client host, and a second driver
+// on its own host keeps writing to it.
 func partition() drill {
 	return drill{
 		name: "partition", about: "partition the primary in one or both directions, with or without a failover",
@@ -46,14 +46,14 @@ func partition() drill {
 	}
 }
 
-// targetStandby is the target of a partition that cuts off one.
+// targetStandby isolates one standby instead of the primary.
 const targetStandby = "standby"
 
 func partitionGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, target := range spec.Targets {
 		if target == targetStandby {
-			if on.Standbys > 1 { // with one alone the primary would be as cut off as it
+			if on.Standbys > 1 { // isolating the only standby would isolate the primary too
 				gs = append(gs, experiment.Params{"hold_s": spec.Hold, "target": target, "drivers": 1})
 			}
 			continue
@@ -71,8 +71,7 @@ func partitionGroups(spec config.Experiment, on setup.Kind) []experiment.Params 
 	return gs
 }
 
-// partitionStandby cuts one standby off from the other hosts of the setup: the one that
-// commits wait for, where there is one such.
+// partitionStandby isolates the first standby, which is a synchronous one if there is any.
 func (t *trial) partitionStandby(ctx context.Context) (recoveryStep, error) {
 	standbys := t.cluster.Standbys()
 	off, others := standbys[0], append([]place.Host{t.cluster.Primary()}, standbys[1:]...)

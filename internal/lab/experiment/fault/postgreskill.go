@@ -9,12 +9,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// targetPostgres is the target of a loss of standbys whose servers die, their
-// hosts and agents alive.
+// targetPostgres kills only the standbys' Postgres. Their hosts and agents keep running.
 const targetPostgres = "postgres"
 
-// postgresKill kills the primary's postmaster: its host lives, and so does an
-// agent where there is one. Of a plain setup the operator's script starts it again.
+// postgresKill kills the primary's postmaster. The host and any agent keep running.
+// If there is no agent, the lab's script restarts Postgres.
 func postgresKill() drill {
 	return drill{
 		name: "postgres-kill", about: "kill the primary's postmaster with SIGKILL",

@@ -23,7 +23,7 @@ func powerOff() drill {
 	}
 }
 
-// lagGroups has a group for each time that standbys are cut off before.
+// lagGroups returns one group for each replication lag that the setup can have.
 func lagGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, lag := range spec.LagMs {
@@ -36,9 +36,9 @@ func lagGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	return gs
 }
 
-// powerOffPrimary cuts the primary's power, does with its host what is to be done
-// then, and brings the setup back.
-func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error) (recoveryStep, error) {
+// powerOffPrimary cuts the primary's power, after lag_ms without replication.
+// If whileOff is not nil, it is called with the host before the recovery.
+func (t *trial) powerOffPrimary(ctx context.Context, whileOff func(place.Host) error) (recoveryStep, error) {
 	if err := t.randomDelay(ctx); err != nil {
 		return nil, err
 	}
@@ -59,8 +59,8 @@ func (t *trial) powerOffPrimary(ctx context.Context, then func(place.Host) error
 	t.markInjected(began, confirmed)
 	t.addEvent("standbys partitioned from the primary", lagBegan, began)
 	t.addEvent("power cut on the primary", began, confirmed)
-	if then != nil {
-		if err := then(primary); err != nil {
+	if whileOff != nil {
+		if err := whileOff(primary); err != nil {
 			return nil, err
 		}
 	}

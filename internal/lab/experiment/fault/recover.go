@@ -67,8 +67,8 @@ func (t *trial) recoveredAs(rec setup.Recovery, err error) recoveryStep {
 // noRecovery is the recovery step for a setup that has already failed to recover.
 func noRecovery(context.Context) error { return nil }
 
-// restoreService brings the setup back to taking writes. That it does not come back, or
-// that nobody takes over, is a finding, no error.
+// restoreService calls how, which makes the setup accept writes again, and records the outcome.
+// A setup that does not recover or does not fail over is a result, so the error is then nil.
 func (t *trial) restoreService(ctx context.Context, how func(context.Context) (setup.Recovery, error)) error {
 	s := t.current()
 	var err error
@@ -100,16 +100,16 @@ func setupTimedOut(ctx context.Context, err, timeout error) bool {
 	return errors.Is(err, timeout) && ctx.Err() == nil
 }
 
-// markUnrecovered books that the setup did not come back, which is a finding, no error.
+// markUnrecovered records a failed recovery.
 func (t *trial) markUnrecovered(why error) {
 	t.recoveryErr = why
-	// A replica may lag without a bound, but it must yield a database.
+	// A replica in a bucket may lag without limit, but it must restore to a database.
 	replica := t.env.Kind.Bucket && errors.Is(why, setup.ErrNoStart)
 	t.survivors.Corrupt = t.survivors.Corrupt || replica || errors.Is(why, setup.ErrDataUnreadable)
 	t.env.Trace("%v", why)
 }
 
-// unrecovered says that the setup did not come back, which is a finding, no error.
+// unrecovered reports whether a recovery has failed.
 func (t *trial) unrecovered() bool { return t.recoveryErr != nil }
 
 // isDown reports whether the setup failed to recover or acknowledges no writes.
@@ -149,8 +149,8 @@ func (t *trial) failOverDuringFault(ctx context.Context, what string, end func()
 	return t.load.Run(ctx, afterThaw)
 }
 
-// settle sees what a setup has made of a fault that is over: a plain one goes on,
-// one that heals itself may have another primary.
+// settle waits for the setup after a fault has ended. With automatic failover, it may have
+// another primary by then. Any other setup simply continues.
 func (t *trial) settle(ctx context.Context) error {
 	c, ok := t.cluster.(setup.Healing)
 	if !ok {
@@ -168,7 +168,7 @@ func (t *trial) settle(ctx context.Context) error {
 	})
 }
 
-// recoverFromCrash sees the setup take writes again whose primary crashed.
+// recoverFromCrash restores service after the primary's server has crashed.
 func (t *trial) recoverFromCrash(ctx context.Context) error {
 	if t.healsItself() {
 		return t.settle(ctx)
@@ -180,8 +180,8 @@ func (t *trial) recoverFromCrash(ctx context.Context) error {
 	return t.restoreService(ctx, o.Revive)
 }
 
-// awaitWrites waits until writes work, now that all was done for it, and lets the load
-// go on.
+// awaitWrites waits for the first acknowledgement after the recovery, then runs the load for after_s.
+// If no write is acknowledged in time, it sets writesStopped.
 func (t *trial) awaitWrites(ctx context.Context) error {
 	if t.unrecovered() {
 		return nil
@@ -190,7 +190,7 @@ func (t *trial) awaitWrites(ctx context.Context) error {
 		return err
 	}
 	t.events = append(t.events, timelineEvent{what: "first acknowledged write", kind: result.EventFirstAck, faultNumber: len(t.injections)})
-	since := time.Now() // not from the fault on: a write may have got through before the setup stopped
+	since := time.Now() // not since the fault: a write may have succeeded just before the setup stopped
 	timeout := cmp.Or(t.resumeTimeout, t.env.Timeout(defaultResumeTimeout))
 	for time.Since(since) < timeout {
 		poll, cancel := context.WithTimeout(ctx, min(stepTimeout, timeout))
@@ -206,7 +206,7 @@ func (t *trial) awaitWrites(ctx context.Context) error {
 		case !timedOut:
 			return fmt.Errorf("wait for the first write after the cut: %w", err)
 		}
-		// A server that came back without its ledger will never take a write.
+		// A server that restarted without its ledger table will never accept a write.
 		if err := t.tryRead(ctx); errors.Is(err, setup.ErrDataUnreadable) {
 			t.env.Trace("%v", err)
 			t.writesStopped = true
@@ -218,8 +218,8 @@ func (t *trial) awaitWrites(ctx context.Context) error {
 	return nil
 }
 
-// confirmWrites waits until a write comes back that is sent from now on: a setup that
-// stopped again is not to be left before its second outage has ended.
+// confirmWrites waits for the acknowledgement of a write that is sent from now on.
+// If the setup has stopped again, this keeps the load running until that outage ends.
 func (t *trial) confirmWrites(ctx context.Context, timeout time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -10,12 +10,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// secondRead is what is read a second time.
+// secondRead says whether and where the survivors are read again after the rejoin.
 type secondRead struct {
 	enabled bool
 	host    place.Host // the primary if nil
 }
 
+// rejoin brings the setup's failed members back, in the drill's way.
 func (t *trial) rejoin(ctx context.Context) (secondRead, error) {
 	if t.drill.rejoin == nil {
 		return secondRead{}, nil
@@ -23,7 +24,7 @@ func (t *trial) rejoin(ctx context.Context) (secondRead, error) {
 	return t.drill.rejoin(ctx, t)
 }
 
-// rejoinFormerPrimary is the mending of a drill after which a standby may have been promoted.
+// rejoinFormerPrimary rejoins all members if a standby was promoted.
 func rejoinFormerPrimary(ctx context.Context, t *trial) (secondRead, error) {
 	if t.current().recovered.Promoted.IsZero() {
 		return secondRead{}, nil
@@ -31,9 +32,8 @@ func rejoinFormerPrimary(ctx context.Context, t *trial) (secondRead, error) {
 	return t.rejoinAll(ctx, "the former primary rejoins")
 }
 
-// rejoinAll brings everybody back who was away. A copy that was rewound or made anew is
-// what is to be trusted next, so a standby is read, not the primary again: the seed
-// says which, so that over several cells each gets its turn.
+// rejoinAll rejoins every failed member. The second read uses a standby, because a rewound or
+// recloned copy may become the next primary. The seed picks it, so that the cells cover all standbys.
 func (t *trial) rejoinAll(ctx context.Context, what string) (secondRead, error) {
 	err := t.rejoinMember(ctx, what, t.cluster.Rejoin)
 	r := secondRead{enabled: true}
@@ -44,19 +44,20 @@ func (t *trial) rejoinAll(ctx context.Context, what string) (secondRead, error) 
 	return r, err
 }
 
-// rereadFailedHost has the standby read that was away: that it streams again says
-// nothing of what it holds.
+// rereadFailedHost reads the survivors on the standby that failed.
+// That it streams again does not prove that its data is correct.
 func rereadFailedHost(_ context.Context, t *trial) (secondRead, error) {
 	return secondRead{enabled: t.failedHost != nil, host: t.failedHost}, nil
 }
 
-// rejoinMember brings somebody back who was away.
+// rejoinMember restores a failed member by calling how, and adds that to the timeline as what.
+// A member that does not rejoin is a result, so the error is then nil.
 func (t *trial) rejoinMember(ctx context.Context, what string, how func(context.Context) (setup.Recovery, error)) error {
 	s, began := t.current(), time.Now()
 	if s.rejoinBegan.IsZero() {
 		s.rejoinBegan = began
 	}
-	// One that heals itself has been at it since the fault ended, unless its host waited for this.
+	// An automatic rejoin began when the fault ended, unless a host is still powered off.
 	startsNow := func() bool {
 		return !t.healsItself() || slices.ContainsFunc(t.env.Hosts(), func(h place.Host) bool { return !setup.Powered(h) })
 	}
@@ -64,7 +65,6 @@ func (t *trial) rejoinMember(ctx context.Context, what string, how func(context.
 	rec, err := how(ctx)
 	t.addRecovery(rec)
 	if setupTimedOut(ctx, err, setup.ErrNotWhole) || setupTimedOut(ctx, err, setup.ErrNoStart) {
-		// It takes writes, and somebody stays away: a finding, no error.
 		t.rejoinErr = err
 		t.env.Trace("%s: %v", what, err)
 		t.addEvent(what+" (failed)", began, time.Now())

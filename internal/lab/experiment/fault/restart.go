@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// restart restarts the primary cleanly: what a minor upgrade costs at least.
+// restart restarts the primary cleanly. Its downtime is the least that a minor upgrade costs.
 func restart() drill {
 	return drill{
 		name: "restart", about: "restart the primary cleanly",
@@ -34,7 +34,7 @@ func injectRestart(ctx context.Context, t *trial) (recoveryStep, error) {
 	return t.recoveredAs(rec, err), nil
 }
 
-// restartGroups is once, except for a failover manager that offers no restart.
+// restartGroups returns one group, except for a failover manager that offers no restart.
 func restartGroups(_ config.Experiment, on setup.Kind) []experiment.Params {
 	if on.Heals > 0 && !setup.Implements[setup.Restarter](on) {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// siteLoss cuts the power of every host for good, and restores from the bucket on another.
+// siteLoss cuts the power of every host permanently, and restores from the bucket on a spare host.
 func siteLoss() drill {
 	return drill{
 		name: result.SiteLoss, about: "lose all hosts, then restore from the bucket alone",

@@ -12,11 +12,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// betweenLosses is the time from one standby's loss to the next one's.
+// betweenLosses is the time between the power cuts of two standbys.
 const betweenLosses = time.Second
 
-// loseStandbys cuts the power of one or both standbys and leaves it off for a
-// while: what writes do then, and when the standbys count again.
+// loseStandbys takes one or both standbys down for hold_s. It measures whether writes
+// continue, and how long the standbys take to rejoin.
 func loseStandbys() drill {
 	return drill{
 		name: "lose-standbys", about: "cut the power of one or both standbys and keep them down temporarily",
@@ -54,7 +54,7 @@ func loseStandbys() drill {
 	}
 }
 
-// standbyPowerOff cuts the power of one standby and gives it back at once.
+// standbyPowerOff cuts the power of one standby and restores it at once.
 func standbyPowerOff() drill {
 	return drill{
 		name: "standby-power-off", about: "cut a standby's power and restore it immediately",
@@ -71,8 +71,8 @@ func standbyPowerOff() drill {
 	}
 }
 
-// powerOffStandbys cuts the power of the first n standbys, leaves it off for hold
-// after the last one's, and brings them back. The last loss is the fault.
+// powerOffStandbys cuts the power of the first n standbys in turn, and keeps them off for hold.
+// Times count from the last cut. Its recovery step rejoins them.
 func (t *trial) powerOffStandbys(ctx context.Context, n int, hold time.Duration) (recoveryStep, error) {
 	o, err := experiment.As[setup.Returner](t.env)
 	if err != nil {
@@ -133,8 +133,7 @@ func countStandbys(standbys int) string {
 	return fmt.Sprintf("%d standbys", standbys)
 }
 
-// killStandbys keeps the servers of the first n standbys dead for hold, whoever
-// starts them again.
+// killStandbys keeps Postgres down on the first n standbys for hold, even if an agent restarts it.
 func (t *trial) killStandbys(ctx context.Context, n int, hold time.Duration) (_ recoveryStep, err error) {
 	fencer, err := experiment.As[setup.Fencer](t.env)
 	if err != nil {

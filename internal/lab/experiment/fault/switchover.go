@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// switchover asks the setup for another primary, by its own command.
+// switchover runs the setup's own switchover command.
 func switchover() drill {
 	return drill{
 		name: "switchover", about: "run a planned switchover",

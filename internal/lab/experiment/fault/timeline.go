@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 )
 
-// timelineEvent is what happened, for the timeline; until is zero for a moment.
+// timelineEvent is an entry of the cell's timeline. until is zero if it has no duration.
 type timelineEvent struct {
 	what        string
 	from, until time.Time
@@ -19,7 +19,7 @@ type timelineEvent struct {
 	faultNumber int
 }
 
-// addEvent adds to the timeline what did happen.
+// addEvent adds an event to the timeline, unless from is zero.
 func (t *trial) addEvent(what string, from, until time.Time) {
 	if !from.IsZero() {
 		t.events = append(t.events, timelineEvent{what: what, from: from, until: until, faultNumber: len(t.injections)})
@@ -45,6 +45,7 @@ func (t *trial) addRecovery(rec setup.Recovery) {
 	}
 }
 
+// addEvents copies the timeline into the cell, in ms after the start of the first fault.
 func (t *trial) addEvents(cell *result.Cell, seen []windowAcks) {
 	zero := t.injections[0].began
 	for _, s := range t.events {

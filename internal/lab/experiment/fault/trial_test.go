@@ -190,7 +190,7 @@ func (a *actor) write(t *testing.T, cfg driver.Config) {
 	}
 }
 
-// runTrial has a drill strike the setup under load, and judges it.
+// runTrial injects a drill's fault into the setup under load, and returns the judged cell.
 func (a *actor) runTrial(t *testing.T, d drill, p experiment.Params) (*result.Cell, error) {
 	t.Helper()
 	dir := t.TempDir()
@@ -272,7 +272,7 @@ func TestVerdictsOfFailures(t *testing.T) {
 		{"nobody takes over from a frozen agent", &actor{takeOver: stays}, freeze(), held, result.Held, "none", "not_taken_over", "survived", false},
 		{"a switchover does not take", &actor{takeOver: stays}, switchover(), experiment.Params{}, result.Held, "none", "not_taken_over", "survived", false},
 		{"no write comes back", &actor{mute: true}, switchover(), experiment.Params{}, result.Held, "none", "not_writable", "survived", false},
-		{"somebody stays away", &actor{rejoin: setup.ErrNotWhole}, powerOff(), experiment.Params{}, result.Held, "none", "not_rejoined", "survived", true},
+		{"a member does not rejoin", &actor{rejoin: setup.ErrNotWhole}, powerOff(), experiment.Params{}, result.Held, "none", "not_rejoined", "survived", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			cell, err := c.a.runTrial(t, c.d, c.p)
