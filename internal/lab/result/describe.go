@@ -111,16 +111,3 @@ const (
 
 // String formats the cost for people: "0.41 EUR".
 func (c Cost) String() string { return fmt.Sprintf("%.2f %s", c.Amount, c.Currency) }
-
-// EventTimes returns, for each usable cell that has one, the time of the first
-// event of a kind after the cell's first fault, in ms.
-func (g *Group) EventTimes(kind EventKind) []float64 {
-	var times []float64
-	for _, c := range g.Usable() {
-		i := slices.IndexFunc(c.Events, func(e Event) bool { return e.Kind == kind && e.Fault < 2 })
-		if i >= 0 && !c.Stalled() {
-			times = append(times, max(c.Events[i].AtMs, c.Events[i].UntilMs))
-		}
-	}
-	return times
-}

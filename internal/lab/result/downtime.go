@@ -35,19 +35,7 @@ func (g *Group) WaitsForOperator() bool {
 	return ByOperator(g.Cells) && (primaryDies || g.Params["promote"] == true)
 }
 
-// Paired returns a metric of two groups for the repetitions that both have.
-func Paired(a, b *Group, metric string) (va, vb []float64) {
-	other := map[int]float64{}
-	for _, c := range b.Usable() {
-		if v, ok := c.Metrics[metric]; ok {
-			other[c.Repetition] = v
-		}
-	}
-	for _, c := range a.Usable() {
-		v, ok := c.Metrics[metric]
-		if w, both := other[c.Repetition]; ok && both {
-			va, vb = append(va, v), append(vb, w)
-		}
-	}
-	return va, vb
+// ByOperator reports whether any of the cells needed a manual recovery.
+func ByOperator(cells []*Cell) bool {
+	return slices.ContainsFunc(cells, func(c *Cell) bool { return c.RecoveryMode == RecoveryManual })
 }

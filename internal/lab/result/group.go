@@ -310,3 +310,64 @@ func CountFaults(cells ...*Cell) int {
 
 // RepeatsInLoad reports whether a usable cell met its fault more than once.
 func (g *Group) RepeatsInLoad() bool { return CountFaults(g.Usable()...) > len(g.Usable()) }
+
+// Planned is the number of cells as a study counts them: what came of one
+// planned cell, such as the steps of a flush ladder, counts once.
+func Planned(run *Run) int {
+	seen := map[int]bool{}
+	unnumbered := 0 // of a run from before there were numbers
+	for i := range run.Cells {
+		if n := run.Cells[i].Planned; n > 0 {
+			seen[n] = true
+		} else {
+			unnumbered++
+		}
+	}
+	return len(seen) + unnumbered
+}
+
+// ShowsLoss says whether the group's faults could have shown that replication
+// loses writes. Where the standbys hear everything up to the moment at which the
+// primary is gone they are less than a millisecond behind on one machine, and
+// even asynchronous replication hardly loses anything.
+func (g *Group) ShowsLoss() bool {
+	if !slices.Contains([]string{"host-power", "host-lost", "double-failure", FaultNodeKill}, g.Fault()) {
+		return true
+	}
+	lag, _ := Number(g.Params["lag_ms"])
+	return lag > 0 || !g.About.Standbys
+}
+
+func (g *Group) brokenCells() int {
+	n := 0
+	for _, c := range g.Cells {
+		if c.Verdict == Broken {
+			n++
+		}
+	}
+	return n
+}
+
+// count is the number of usable cells of which is says so.
+func (g *Group) count(is func(*Cell) bool) int {
+	n := 0
+	for _, c := range g.Usable() {
+		if is(c) {
+			n++
+		}
+	}
+	return n
+}
+
+// EventTimes returns, for each usable cell that has one, the time of the first
+// event of a kind after the cell's first fault, in ms.
+func (g *Group) EventTimes(kind EventKind) []float64 {
+	var times []float64
+	for _, c := range g.Usable() {
+		i := slices.IndexFunc(c.Events, func(e Event) bool { return e.Kind == kind && e.Fault < 2 })
+		if i >= 0 && !c.Stalled() {
+			times = append(times, max(c.Events[i].AtMs, c.Events[i].UntilMs))
+		}
+	}
+	return times
+}

@@ -178,17 +178,6 @@ func (g *Group) LongestGaps() (Times, bool) {
 	})
 }
 
-// count is the number of usable cells of which is says so.
-func (g *Group) count(is func(*Cell) bool) int {
-	n := 0
-	for _, c := range g.Usable() {
-		if is(c) {
-			n++
-		}
-	}
-	return n
-}
-
 // Stopped says whether any judged cell of the group was not seen to write again.
 func (g *Group) Stopped() bool { return g.IsFault() && g.count((*Cell).Stopped) > 0 }
 

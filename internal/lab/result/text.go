@@ -251,3 +251,28 @@ func plural(n int, one, many string) string {
 	}
 	return Count(float64(n)) + " " + many
 }
+
+func (p *Promise) words() string {
+	switch p.Lose {
+	case LoseNothing:
+		return "nothing"
+	case LoseMillis:
+		return "at most " + Duration(p.Ms)
+	default:
+		return "any amount"
+	}
+}
+
+// Words says the promise for a table: "nothing", "≤ 250 ms", "no bound", "" for none.
+func (p *Promise) Words() string {
+	switch {
+	case p == nil:
+		return ""
+	case p.Lose == LoseNothing:
+		return "nothing"
+	case p.Lose == LoseMillis:
+		return "≤ " + Duration(p.Ms)
+	default:
+		return "no limit"
+	}
+}

@@ -3,6 +3,8 @@ package result
 import (
 	"fmt"
 	"math"
+
+	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
 // smallMargin is the difference, as a fraction, below which an interval that
@@ -76,17 +78,53 @@ func moreOrLess(ratio float64) string {
 	return Count(d) + " % more"
 }
 
-// Planned is the number of cells as a study counts them: what came of one
-// planned cell, such as the steps of a flush ladder, counts once.
-func Planned(run *Run) int {
-	seen := map[int]bool{}
-	unnumbered := 0 // of a run from before there were numbers
-	for i := range run.Cells {
-		if n := run.Cells[i].Planned; n > 0 {
-			seen[n] = true
-		} else {
-			unnumbered++
+// Ratio is how many times as large a metric is in one group as in another, over
+// the repetitions (blocks) that both have.
+type Ratio struct {
+	Point, Lo, Hi float64 // Lo and Hi are NaN where one repetition bounds nothing
+	N             int
+}
+
+// RatioOf divides the median of a by that of b, as a reader of their table would. Few
+// repetitions give a median no reliable interval, so the interval spans both its bootstrap
+// and Student's interval of the paired ratios. ok is false where they share no repetition.
+func RatioOf(a, b *Group, metric string, seed uint64) (r Ratio, ok bool) {
+	va, vb := Paired(a, b, metric)
+	paired := stats.RatioPaired(va, vb, confidence, seed)
+	if len(va) == 0 || math.IsNaN(paired.Point) {
+		return r, false
+	}
+	r = Ratio{Point: stats.Median(a.Values(metric)) / stats.Median(b.Values(metric)), Lo: math.NaN(), Hi: math.NaN(), N: len(va)}
+	if r.N < 2 || math.IsInf(paired.Hi, 0) {
+		return r, true
+	}
+	blocks, x, y := make([]float64, r.N), make([]float64, r.N), make([]float64, r.N)
+	for i := range blocks {
+		blocks[i] = float64(i)
+	}
+	medians := stats.Bootstrap(blocks, func(drawn []float64) float64 {
+		for i, block := range drawn {
+			x[i], y[i] = va[int(block)], vb[int(block)]
+		}
+		return stats.Median(x) / stats.Median(y)
+	}, confidence, seed)
+	r.Lo, r.Hi = min(paired.Lo, medians.Lo, r.Point), max(paired.Hi, medians.Hi, r.Point)
+	return r, true
+}
+
+// Paired returns a metric of two groups for the repetitions that both have.
+func Paired(a, b *Group, metric string) (va, vb []float64) {
+	other := map[int]float64{}
+	for _, c := range b.Usable() {
+		if v, ok := c.Metrics[metric]; ok {
+			other[c.Repetition] = v
 		}
 	}
-	return len(seen) + unnumbered
+	for _, c := range a.Usable() {
+		v, ok := c.Metrics[metric]
+		if w, both := other[c.Repetition]; ok && both {
+			va, vb = append(va, v), append(vb, w)
+		}
+	}
+	return va, vb
 }

@@ -96,3 +96,59 @@ func newPart(name string, v []float64) Part {
 	}
 	return p
 }
+
+// Names of the parts of a transaction that waits for storage, besides those of a
+// commit.
+const (
+	PartReads  = "page reads"
+	PartWrites = "data writes"
+	PartCPU    = "CPU"
+	PartClient = "client and others"
+)
+
+// ComposeStorage takes the mean transaction of a group apart by what diagnose
+// found; ok is false where it found nothing. The last part is what is left of the
+// whole, which is what the client saw.
+func ComposeStorage(g *Group) (c Composition, ok bool) {
+	names := []struct{ part, metric string }{
+		{PartReads, "page_read_ms"}, {PartFlush, "commit_flush_ms"}, {PartWrites, "data_write_ms"},
+		{PartReplication, "replication_ms"}, {PartLocks, "lock_ms"}, {PartCPU, "cpu_ms"},
+	}
+	var whole, rest []float64
+	values := make([][]float64, len(names))
+	for _, cell := range g.Usable() {
+		m := cell.Metrics
+		total, have := allLatency(m)
+		if _, seen := m["page_read_ms"]; !have || !seen {
+			continue
+		}
+		whole = append(whole, total)
+		for i, n := range names {
+			values[i] = append(values[i], m[n.metric])
+			total -= m[n.metric]
+		}
+		rest = append(rest, total)
+		c.Samples += m["wait_samples"]
+	}
+	if len(whole) == 0 {
+		return c, false
+	}
+	c.N, c.Whole = len(whole), newPart("", whole)
+	for i, n := range names {
+		if n.part == PartReplication && stats.Mean(values[i]) == 0 {
+			continue
+		}
+		c.Parts = append(c.Parts, newPart(n.part, values[i]))
+	}
+	c.Parts = append(c.Parts, newPart(PartClient, rest))
+	return c, true
+}
+
+// allLatency is the mean of all transactions, those of readers beside included.
+func allLatency(m map[string]float64) (ms float64, ok bool) {
+	ms, ok = m["latency_mean_ms"]
+	if r, beside := m["read_latency_mean_ms"]; ok && beside && m["tps"]+m["read_tps"] > 0 {
+		ms = (ms*m["tps"] + r*m["read_tps"]) / (m["tps"] + m["read_tps"])
+	}
+	return ms, ok
+}

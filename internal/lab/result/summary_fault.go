@@ -1,0 +1,228 @@
+package result
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+)
+
+// severalFaults is the number of fault groups from which those that went well
+// are no longer listed one by one.
+const severalFaults = 5
+
+// faultClauses say of every fault what it did; of many, what went wrong and how
+// many did not.
+func faultClauses(groups []*Group) []string {
+	var clauses []string
+	var well, kinds, acked = 0, map[string]bool{}, 0.0
+	for _, g := range groups {
+		if len(groups) >= severalFaults && unharmed(g) {
+			s, _ := g.Spread("acked")
+			one, _ := FaultNoun(g.Fault(), g.Experiment)
+			well, acked = well+CountFaults(g.Usable()...), acked+s.Sum
+			kinds[one] = true
+			continue
+		}
+		clauses = append(clauses, shortFault(g, len(clauses) == 0))
+	}
+	if well == 0 {
+		return clauses
+	}
+	text := fmt.Sprintf("lost nothing in %s of %s (%s acknowledged writes), and recovered each time", plural(well, "fault", "faults"),
+		plural(len(kinds), "kind", "kinds"), Count(acked))
+	return append([]string{text}, clauses...)
+}
+
+// unharmed: judged, nothing lost, nothing odd, and it came back every time.
+func unharmed(g *Group) bool {
+	lost, counted := g.Spread("lost")
+	return counted && lost.Sum == 0 && g.Verdict() == Held && len(stayedAway(g)) == 0 && !g.Stopped()
+}
+
+// shortFault says less about every fault group after the first.
+func shortFault(g *Group, first bool) string {
+	usable := g.Usable()
+	if first || !unharmed(g) {
+		return faultClause(g, true)
+	}
+	acked, _ := g.Spread("acked")
+	text := fmt.Sprintf("lost nothing in %s (%s acknowledged writes", faultsText(g), Count(acked.Sum))
+	if g.ShowsLoss() && len(usable) >= FewestForRisk {
+		text += "; the probability of loss is below " + PercentUp(UpperBound(0, len(usable)))
+	}
+	return text + ")"
+}
+
+// faultsText counts faults and says under which conditions they struck.
+func faultsText(g *Group) string {
+	one, many := FaultNoun(g.Fault(), g.Experiment)
+	text := plural(CountFaults(g.Usable()...), one, many)
+	if ms, ok := Number(g.Params["lag_ms"]); ok && ms > 0 {
+		text += " with replication cut " + Duration(ms) + " earlier"
+	}
+	how := faultConditions(g.Params)
+	if g.Extra != "" {
+		how = append(how, g.Extra)
+	}
+	if len(how) > 0 {
+		text += " (" + strings.Join(how, ", ") + ")"
+	}
+	return text
+}
+
+// faultClause: what was lost in how many faults, how sure that is, and how long
+// the setup took until it wrote again. A short one leaves the reasons out.
+func faultClause(g *Group, short bool) string {
+	one, many := FaultNoun(g.Fault(), g.Experiment)
+	usable := g.Usable()
+	why := because(g, Unknown, Invalid)
+	if short {
+		why = ""
+	}
+	if len(usable) == 0 {
+		if len(g.Cells) == 1 {
+			return "the only " + one + " gave no result" + why
+		}
+		return fmt.Sprintf("none of %s gave a result%s", plural(len(g.Cells), one, many), why)
+	}
+	faults := faultsText(g)
+	lossy := 0
+	for _, c := range usable {
+		if c.Metrics["lost"] > 0 {
+			lossy++
+		}
+	}
+	acked, _ := g.Spread("acked")
+	lost, counted := g.Spread("lost")
+	var parts []string
+	switch {
+	case !counted:
+		parts = append(parts, "lost writes were not counted in "+faults)
+	case lossy == 0:
+		parts = append(parts, fmt.Sprintf("lost nothing in %s (%s acknowledged writes; %s)", faults, Count(acked.Sum), boundText(g, one)))
+	default:
+		parts = append(parts, lossClause(g, faults, lossy, acked.Sum, lost.Sum))
+	}
+	parts = append(parts, anomalies(g)...)
+	parts = append(parts, stayedAway(g)...)
+	parts = append(parts, cmp.Or(bucketOutageClause(g), againClause(g, short)))
+	if n := len(g.Cells) - len(usable); n > 0 {
+		parts = append(parts, fmt.Sprintf("%s gave no result%s", plural(n, "further "+one, "further "+many), why))
+	}
+	return strings.Join(parts, "; ")
+}
+
+// boundText is what follows from faults of which none was lossy.
+func boundText(g *Group, one string) string {
+	n := len(g.Usable())
+	if !g.ShowsLoss() {
+		return "the standbys had no lag, so asynchronous replication might have lost nothing too"
+	}
+	if n < FewestForRisk {
+		return "too few to estimate the risk of a loss"
+	}
+	return fmt.Sprintf("the probability of loss per %s is below %s at 95 %% confidence", one, PercentUp(UpperBound(0, n)))
+}
+
+func lossClause(g *Group, faults string, lossy int, acked, lost float64) string {
+	n := len(g.Usable())
+	text := fmt.Sprintf("lost %s of %s acknowledged writes in %d of %s", Count(lost), Count(acked), lossy, faults)
+	pooled := g.RepeatsInLoad() // a ledger does not say which of its faults lost a write
+	if pooled {
+		text = fmt.Sprintf("lost %s of %s acknowledged writes in %s", Count(lost), Count(acked), faults)
+	}
+	var detail []string
+	if ms, ok := g.Spread("lost_ms"); ok && !pooled {
+		detail = append(detail, "at worst the last "+Duration(ms.Max))
+	}
+	if lossy < n && n >= FewestForRisk && !pooled {
+		lo, hi := rateInterval(lossy, n)
+		detail = append(detail, fmt.Sprintf("the probability of loss is between %s and %s at 95 %% confidence", percentDown(lo), PercentUp(hi)))
+	}
+	if len(detail) > 0 {
+		text += " (" + strings.Join(detail, "; ") + ")"
+	}
+	p := g.Promise()
+	switch {
+	case p == nil:
+		return text
+	case g.brokenCells() > 0:
+		return text + ", which breaks its promise to lose " + p.words()
+	case p.Lose == LoseUnbounded:
+		return text + ", as expected: it promises no limit"
+	default:
+		return text + ", which its promise allows (" + p.words() + ")"
+	}
+}
+
+// anomalies are what no setup may show whatever it promises, and broken cells
+// that the counts do not explain.
+func anomalies(g *Group) []string {
+	var parts []string
+	explained := false
+	for _, a := range []struct{ metric, one, many string }{
+		{"ghost", "refused write is present (a ghost)", "refused writes are present (ghosts)"},
+		{"phantom", "write that was never sent is present (a phantom)", "writes that were never sent are present (phantoms)"},
+		{"duplicated", "write is duplicated", "writes are duplicated"},
+	} {
+		if s, ok := g.Spread(a.metric); ok && s.Sum > 0 {
+			explained = true
+			parts = append(parts, plural(int(s.Sum), a.one, a.many))
+		}
+	}
+	if s, ok := g.Spread("lost"); ok && s.Sum > 0 {
+		explained = true
+	}
+	if n := g.count(func(c *Cell) bool { return c.Metrics["no_survivors"] > 0 }); n > 0 {
+		parts = append(parts, g.inOf(n)+" no server was readable, which counts as total loss")
+	}
+	if n := g.brokenCells(); n > 0 && !explained {
+		parts = append(parts, fmt.Sprintf("broken in %d of %d%s", n, len(g.Usable()), because(g, Broken)))
+	}
+	return parts
+}
+
+// stayedAway says how often nobody took over, and how often somebody who was
+// away did not come back.
+func stayedAway(g *Group) []string {
+	var parts []string
+	for _, a := range []struct{ metric, what string }{
+		{"not_taken_over", "no failover happened before the timeout"}, {"not_rejoined", "a node did not rejoin"},
+	} {
+		if n := g.count(func(c *Cell) bool { return c.Metrics[a.metric] > 0 }); n > 0 {
+			parts = append(parts, g.inOf(n)+" "+a.what)
+		}
+	}
+	return parts
+}
+
+// againClause: for how long nothing was written, and where that never ended or
+// was not timed.
+func againClause(g *Group, short bool) string {
+	usable := len(g.Usable())
+	stopped := g.count((*Cell).Stopped)
+	if stopped == usable {
+		return "did not resume writes"
+	}
+	var parts []string
+	if all, ok := g.Downtimes(); ok {
+		text := "was down for " + all.Text(all.Median, Duration)
+		if all.N > 1 {
+			text += " at the median"
+			if lo, hi := all.Text(all.Min, Duration), all.Text(all.Max, Duration); lo != hi && !short {
+				text += " (" + lo + " to " + hi + ")"
+			}
+		}
+		if g.WaitsForOperator() {
+			text += ", plus the operator's response time"
+		}
+		parts = append(parts, text)
+	}
+	if stopped > 0 {
+		parts = append(parts, g.inOf(stopped)+" it did not resume writes")
+	}
+	if n := g.count(func(c *Cell) bool { return c.Stalled() && !c.Stopped() }); n > 0 {
+		parts = append(parts, g.inOf(n)+" it was not timed because the lab stalled")
+	}
+	return strings.Join(parts, "; ")
+}
