@@ -97,7 +97,7 @@ func TestSum(t *testing.T) {
 		t.Errorf("a time that nobody measured: %s", got)
 	}
 	storm := faultCell(result.Held, map[string]float64{"faults": 50, "first_ack_ms": 5, "outage_ms": 20, "longest_gap_ms": 18700})
-	storm.Experiment = result.Storm
+	storm.Experiment = result.Nemesis
 	storm.Series = []result.Second{{T: -3, Acked: 1}, {T: -2}, {T: -1}, {T: 0}, {T: 1, Acked: 1}}
 	run.Cells, run.Skipped = []result.Cell{storm}, make([]result.Skipped, 3)
 	got = sumOf(run)

@@ -171,7 +171,7 @@ func acrossRatio(group, metric string, a, b []float64, noise float64, seed uint6
 	}
 	iv := stats.RatioUnpaired(b, a, confidence, seed)
 	r.Ratio, r.Lo, r.Hi = iv.Point, iv.Lo, iv.Hi
-	text, different := result.Reading(iv.Point, iv.Lo, iv.Hi, noise)
+	text, different := result.InterpretRatio(iv.Point, iv.Lo, iv.Hi, noise)
 	switch {
 	case !different:
 		r.Reading = text

@@ -260,7 +260,7 @@ func (h *headline) archivingCostSentence(run *result.Run) string {
 			continue
 		}
 		text := fmt.Sprintf("With WAL archiving, a commit of %s took %.2f times as long as without (95 %% confidence interval %.2f–%.2f)", without.name, r.Point, r.Lo, r.Hi)
-		if _, different := result.Reading(r.Point, r.Lo, r.Hi, result.NoiseOf(run.Noise, "commit", metric, "")); !different {
+		if _, different := result.InterpretRatio(r.Point, r.Lo, r.Hi, result.NoiseOf(run.Noise, "commit", metric, "")); !different {
 			text += ", which is within this run's noise"
 		}
 		return text

@@ -111,7 +111,7 @@ func round1(v float64) float64 { return math.Round(v*10) / 10 }
 
 // reading says what a ratio shows, which may be nothing.
 func reading(c result.Comparison, noise float64) (text string, different bool) {
-	if text, different = result.Reading(c.Ratio, c.Lo, c.Hi, noise); !different {
+	if text, different = result.InterpretRatio(c.Ratio, c.Lo, c.Hi, noise); !different {
 		return text, false
 	}
 	what := "that of B"

@@ -103,7 +103,7 @@ func compareLatency(run *result.Run, a, b *headlineRow) string {
 	}
 	interval := fmt.Sprintf("95 %% confidence interval %s–%s", ratioText(r.Lo), ratioText(r.Hi))
 	noise := result.NoiseOf(run.Noise, "commit", metric, "")
-	switch _, different := result.Reading(r.Point, r.Lo, r.Hi, noise); {
+	switch _, different := result.InterpretRatio(r.Point, r.Lo, r.Hi, noise); {
 	case different:
 		return fmt.Sprintf("%s committed %s times as fast as %s (%s)", a.name, ratioText(r.Point), b.name, interval)
 	case run.Environment["overload"] != "":

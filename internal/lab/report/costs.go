@@ -80,7 +80,7 @@ func commitCells(groups []result.Group, ids cellIDs) []commitCell {
 				row := commitCell{badge: cellBadge(c, false), ID: ids[c], Title: fmt.Sprintf("%s, %s, #%d", onWithSpecials(g), clientsText(n), c.Repetition),
 					Mark: mark(c.Simulated), Mean: metricOf(c, "latency_mean_ms"), P50: metricOf(c, "latency_p50_ms"), P99: metricOf(c, "latency_p99_ms"), TPS: metricOf(c, "tps"), Why: c.Why}
 				one := result.Group{Cells: []*result.Cell{c}}
-				if m, ok := result.Compose(&one); ok {
+				if m, ok := result.CommitBreakdown(&one); ok {
 					for i, p := range m.Parts {
 						if i > 0 {
 							row.Parts += " + "

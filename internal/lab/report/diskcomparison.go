@@ -104,8 +104,8 @@ func (c *diskComparison) add(what string, part bool, ours [2]string, theirs ...f
 }
 
 func (c *diskComparison) addLatency(pair [2]*result.Group) {
-	first, okFirst := result.ComposeStorage(pair[0])
-	second, okSecond := result.ComposeStorage(pair[1])
+	first, okFirst := result.StorageBreakdown(pair[0])
+	second, okSecond := result.StorageBreakdown(pair[1])
 	if !okFirst || !okSecond {
 		return
 	}
@@ -118,7 +118,7 @@ func (c *diskComparison) addLatency(pair [2]*result.Group) {
 	if pair[0].Params["readers"] != nil {
 		what = "latency of updates and reads, ms"
 	}
-	c.add(what, false, [2]string{partValue(first.Whole).Main, partValue(second.Whole).Main}, fast.Latency, slow.Latency)
+	c.add(what, false, [2]string{partValue(first.Total).Main, partValue(second.Total).Main}, fast.Latency, slow.Latency)
 	for _, p := range first.Parts {
 		other := notMeasured
 		if i := slices.IndexFunc(second.Parts, func(o result.Part) bool { return o.Name == p.Name }); i >= 0 {

@@ -65,11 +65,11 @@ func factsOf(groups []result.Group) facts {
 		f.faults = true
 		f.operator = f.operator || result.ByOperator(g.Cells)
 		s, ok := g.Spread("lost")
-		if ok && s.Sum == 0 && g.ShowsLoss() {
+		if ok && s.Sum == 0 && g.CanDetectLoss() {
 			f.cleanCuts = max(f.cleanCuts, s.N)
 		}
 		if ok && g.Fault() == "host-power" {
-			behind[g.Setup] = behind[g.Setup] || g.ShowsLoss() || s.Sum > 0
+			behind[g.Setup] = behind[g.Setup] || g.CanDetectLoss() || s.Sum > 0
 		}
 		for _, c := range g.Cells {
 			f.loud = f.loud || !c.Silent && !c.LabFailed && c.Fault != "restart" // that is meant to be heard
@@ -115,8 +115,8 @@ func notProven(run *result.Run, groups []result.Group) []string {
 	if f.faults {
 		switch {
 		case f.cleanCuts == 0:
-		case f.cleanCuts < result.FewestForRisk:
-			lines = append(lines, fmt.Sprintf("This run has too few faults of one kind to estimate the risk of a loss. That takes at least %d: raise --repeat.", result.FewestForRisk))
+		case f.cleanCuts < result.MinTrialsForRisk:
+			lines = append(lines, fmt.Sprintf("This run has too few faults of one kind to estimate the risk of a loss. That takes at least %d: raise --repeat.", result.MinTrialsForRisk))
 		default:
 			lines = append(lines, fmt.Sprintf("Rare losses can go undetected. With 0 of %s faults losing data, the probability of loss is below %s (95 %% confidence, exact binomial, assuming independent and identical trials).",
 				result.Count(float64(f.cleanCuts)), result.PercentUp(result.UpperBound(0, f.cleanCuts))))

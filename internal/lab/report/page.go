@@ -357,7 +357,7 @@ func reasonOf(c *result.Cell, fault bool) string {
 	if !fault || c.Verdict != result.Held {
 		return c.Why
 	}
-	if r := c.Reservations(); r != "" {
+	if r := c.Caveats(); r != "" {
 		return upperFirst(r) + "."
 	}
 	return ""

@@ -63,15 +63,15 @@ func partsCharts(groups []result.Group) []partsChart {
 func newPartsChart(title string, groups []*result.Group) (partsChart, bool) {
 	c := partsChart{Title: title, Single: true}
 	var shown []*result.Group
-	var made []result.Composition
+	var made []result.Breakdown
 	top, looks := 0.0, 0.0
 	for _, g := range groups {
-		m, ok := result.Compose(g)
+		m, ok := result.CommitBreakdown(g)
 		if !ok {
 			continue
 		}
 		shown, made = append(shown, g), append(made, m)
-		top, looks = max(top, m.Whole.Ms, reachOf(m)), looks+m.Samples
+		top, looks = max(top, m.Total.Ms, reachOf(m)), looks+m.Samples
 		c.Locks = c.Locks || len(m.Parts) == 4
 		c.Single = c.Single && m.N == 1
 	}
@@ -85,7 +85,7 @@ func newPartsChart(title string, groups []*result.Group) (partsChart, bool) {
 	for i, m := range made {
 		g := shown[i]
 		row := partsRow{Label: onWithSpecials(g), Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated), Track: partsTrack(axis, ticks, m),
-			Whole: partValue(m.Whole), Locks: cellValue{Main: "in other"}, DiskFlush: cellValue{Main: "–"}, N: m.N}
+			Whole: partValue(m.Total), Locks: cellValue{Main: "in other"}, DiskFlush: cellValue{Main: "–"}, N: m.N}
 		for _, p := range m.Parts {
 			v := partValue(p)
 			switch p.Name {
@@ -121,11 +121,11 @@ func diskAndSpecials(g *result.Group) string {
 
 // reachOf is how far the whisker of the whole goes, within reason: an interval
 // of two repetitions can be many times as wide as what it is about.
-func reachOf(m result.Composition) float64 {
-	if !m.Whole.Bounded() {
-		return m.Whole.Ms
+func reachOf(m result.Breakdown) float64 {
+	if !m.Total.Bounded() {
+		return m.Total.Ms
 	}
-	return min(m.Whole.Hi, 1.5*m.Whole.Ms)
+	return min(m.Total.Hi, 1.5*m.Total.Ms)
 }
 
 // partValue is a mean with its interval below it.
@@ -160,7 +160,7 @@ func partText(ms float64) string {
 // at the narrowest that the page gets.
 const labelFrom = 0.17
 
-func partsTrack(axis scale, ticks []float64, m result.Composition) template.HTML {
+func partsTrack(axis scale, ticks []float64, m result.Breakdown) template.HTML {
 	var b strings.Builder
 	var words []string
 	b.WriteString(`<svg class="dots parts" width="100%" height="34" role="img" aria-label="`)
@@ -193,8 +193,8 @@ func partsTrack(axis scale, ticks []float64, m result.Composition) template.HTML
 			whisker(&b, axis, at-(p.Ms-p.Lo), at+(p.Hi-p.Ms), 29, 31)
 		}
 	}
-	if m.Whole.Bounded() {
-		whisker(&b, axis, m.Whole.Lo, m.Whole.Hi, 2, 4)
+	if m.Total.Bounded() {
+		whisker(&b, axis, m.Total.Lo, m.Total.Hi, 2, 4)
 	}
 	b.WriteString(`</svg>`)
 	return svg(b.String())

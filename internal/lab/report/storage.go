@@ -124,15 +124,15 @@ func loadOf(g *result.Group) string {
 func newStorageChart(groups []*result.Group) (storageChart, bool) {
 	c := storageChart{Title: loadOf(groups[0]), Single: true}
 	var shown []*result.Group
-	var made []result.Composition
+	var made []result.Breakdown
 	top, looks := 0.0, 0.0
 	for _, g := range groups {
-		m, ok := result.ComposeStorage(g)
+		m, ok := result.StorageBreakdown(g)
 		if !ok {
 			continue
 		}
 		shown, made = append(shown, g), append(made, m)
-		top, looks = max(top, m.Whole.Ms, reachOf(m)), looks+m.Samples
+		top, looks = max(top, m.Total.Ms, reachOf(m)), looks+m.Samples
 		c.Single = c.Single && m.N == 1
 	}
 	if len(made) == 0 || top <= 0 {
@@ -146,7 +146,7 @@ func newStorageChart(groups []*result.Group) (storageChart, bool) {
 		g := shown[i]
 		r := storageRow{
 			Setup: g.Setup, Disk: result.DiskLabel(g.Params), Mark: mark(g.Simulated), N: m.N, Track: partsTrack(axis, ticks, m),
-			TPS: figure(g, "tps"), Whole: partValue(m.Whole), Explained: figure(g, "explained_pct"), Reading: figure(g, "page_read_sessions_pct"),
+			TPS: figure(g, "tps"), Whole: partValue(m.Total), Explained: figure(g, "explained_pct"), Reading: figure(g, "page_read_sessions_pct"),
 			ReadP50: figure(g, "read_latency_p50_ms"), ReadP95: figure(g, "read_latency_p95_ms"),
 		}
 		for _, name := range storageParts() {

@@ -26,7 +26,7 @@ func restoreClause(g *Group) string {
 		return ""
 	}
 	if n := g.brokenCells(); n > 0 {
-		return fmt.Sprintf("%d of %s failed%s", n, plural(len(g.Usable()), "restore", "restores"), because(g, Broken))
+		return fmt.Sprintf("%d of %s failed%s", n, plural(len(g.Usable()), "restore", "restores"), quotedReason(g, Broken))
 	}
 	size, _ := g.Spread("database_bytes")
 	backup, _ := g.Spread("backup_ms")

@@ -2,9 +2,9 @@ package result
 
 import "math"
 
-// FewestForRisk is the number of trials from which a report states a probability of loss.
+// MinTrialsForRisk is the number of trials from which a report states a probability of loss.
 // With fewer, even a run without a loss bounds it only above 25 %.
-const FewestForRisk = 10
+const MinTrialsForRisk = 10
 
 // UpperBound returns the one-sided 95 % upper bound on the true rate of an event
 // that was seen k times in n independent trials (Clopper and Pearson, 1934). For

@@ -27,9 +27,9 @@ const (
 	PartRest        = "other"
 )
 
-// Composition is what the transactions of a group are made of.
-type Composition struct {
-	Whole     Part
+// Breakdown is what the transactions of a group are made of.
+type Breakdown struct {
+	Total     Part
 	Parts     []Part // in the order in which they come, the rest last; they add up to the whole
 	DiskFlush *Part  // what one flush took by the disk's own clock, nil where it has none
 	N         int    // repetitions
@@ -40,13 +40,13 @@ type Composition struct {
 // from the rest.
 const lockShare = 0.02
 
-// Compose takes a group's mean transaction apart; ok is false where the parts
+// CommitBreakdown takes a group's mean transaction apart; ok is false where the parts
 // were not measured. The whole is the time that a transaction itself took: of an
 // open loop, without the time that it waited for its start. The parts are
 // those of the waits that were sampled, the rest is the difference; it can come
 // out below zero where sampling erred by more than there is.
-func Compose(g *Group) (c Composition, ok bool) {
-	var whole, flush, replication, locks, rest, disk []float64
+func CommitBreakdown(g *Group) (c Breakdown, ok bool) {
+	var totals, flush, replication, locks, rest, disk []float64
 	for _, cell := range g.Usable() {
 		m := cell.Metrics
 		total, have := m["service_mean_ms"]
@@ -58,26 +58,26 @@ func Compose(g *Group) (c Composition, ok bool) {
 		if !have || !haveFlush || !haveReplication {
 			continue
 		}
-		whole, flush, replication, locks = append(whole, total), append(flush, f), append(replication, r), append(locks, m["lock_ms"])
+		totals, flush, replication, locks = append(totals, total), append(flush, f), append(replication, r), append(locks, m["lock_ms"])
 		c.Samples += m["wait_samples"]
 		if d, ok := m["disk_flush_mean_ms"]; ok {
 			disk = append(disk, d)
 		}
 	}
-	if len(whole) == 0 {
+	if len(totals) == 0 {
 		return c, false
 	}
-	c.N, c.Whole = len(whole), newPart("", whole)
-	apart := stats.Mean(locks) >= lockShare*c.Whole.Ms
-	for i := range whole {
-		left := whole[i] - flush[i] - replication[i]
-		if apart {
+	c.N, c.Total = len(totals), newPart("", totals)
+	separateLocks := stats.Mean(locks) >= lockShare*c.Total.Ms
+	for i := range totals {
+		left := totals[i] - flush[i] - replication[i]
+		if separateLocks {
 			left -= locks[i]
 		}
 		rest = append(rest, left)
 	}
 	c.Parts = []Part{newPart(PartFlush, flush), newPart(PartReplication, replication)}
-	if apart {
+	if separateLocks {
 		c.Parts = append(c.Parts, newPart(PartLocks, locks))
 	}
 	c.Parts = append(c.Parts, newPart(PartRest, rest))
@@ -106,15 +106,15 @@ const (
 	PartClient = "client and others"
 )
 
-// ComposeStorage takes the mean transaction of a group apart by what diagnose
+// StorageBreakdown takes the mean transaction of a group apart by what diagnose
 // found; ok is false where it found nothing. The last part is what is left of the
 // whole, which is what the client saw.
-func ComposeStorage(g *Group) (c Composition, ok bool) {
+func StorageBreakdown(g *Group) (c Breakdown, ok bool) {
 	names := []struct{ part, metric string }{
 		{PartReads, "page_read_ms"}, {PartFlush, "commit_flush_ms"}, {PartWrites, "data_write_ms"},
 		{PartReplication, "replication_ms"}, {PartLocks, "lock_ms"}, {PartCPU, "cpu_ms"},
 	}
-	var whole, rest []float64
+	var totals, rest []float64
 	values := make([][]float64, len(names))
 	for _, cell := range g.Usable() {
 		m := cell.Metrics
@@ -122,7 +122,7 @@ func ComposeStorage(g *Group) (c Composition, ok bool) {
 		if _, seen := m["page_read_ms"]; !have || !seen {
 			continue
 		}
-		whole = append(whole, total)
+		totals = append(totals, total)
 		for i, n := range names {
 			values[i] = append(values[i], m[n.metric])
 			total -= m[n.metric]
@@ -130,10 +130,10 @@ func ComposeStorage(g *Group) (c Composition, ok bool) {
 		rest = append(rest, total)
 		c.Samples += m["wait_samples"]
 	}
-	if len(whole) == 0 {
+	if len(totals) == 0 {
 		return c, false
 	}
-	c.N, c.Whole = len(whole), newPart("", whole)
+	c.N, c.Total = len(totals), newPart("", totals)
 	for i, n := range names {
 		if n.part == PartReplication && stats.Mean(values[i]) == 0 {
 			continue

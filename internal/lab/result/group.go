@@ -63,13 +63,13 @@ func Groups(run *Run) []Group {
 			cmp.Compare(a.Experiment, b.Experiment), compareParams(a.Params, b.Params),
 			cmp.Compare(strconv.FormatBool(a.Simulated), strconv.FormatBool(b.Simulated)))
 	})
-	tellApart(groups)
+	setExtra(groups)
 	return groups
 }
 
-// tellApart fills Extra where setup, disk, experiment and conditions are the
+// setExtra fills Extra where setup, disk, experiment and conditions are the
 // same: with the params that differ.
-func tellApart(groups []Group) {
+func setExtra(groups []Group) {
 	alike := map[string][]*Group{}
 	for i := range groups {
 		g := &groups[i]
@@ -326,11 +326,11 @@ func Planned(run *Run) int {
 	return len(seen) + unnumbered
 }
 
-// ShowsLoss says whether the group's faults could have shown that replication
+// CanDetectLoss says whether the group's faults could have shown that replication
 // loses writes. Where the standbys hear everything up to the moment at which the
 // primary is gone they are less than a millisecond behind on one machine, and
 // even asynchronous replication hardly loses anything.
-func (g *Group) ShowsLoss() bool {
+func (g *Group) CanDetectLoss() bool {
 	if !slices.Contains([]string{"host-power", "host-lost", "double-failure", FaultNodeKill}, g.Fault()) {
 		return true
 	}

@@ -63,16 +63,16 @@ func (c *Cell) LateOutage() bool {
 	return ok && timed && ms-max(first, c.Metrics["first_ack_worst_ms"]) >= shortOutage
 }
 
-// Storm is the name of the experiment in which one fault comes after another; an
+// Nemesis is the name of the experiment in which one fault comes after another; an
 // outage counts from the moment when the last is over.
-const Storm = "nemesis"
+const Nemesis = "nemesis"
 
 // UnderFaults is, of a storm of faults, the longest time without an acknowledged
 // write, in ms, and the share of its seconds that had none. ok is false for other
 // cells, and where it was not timed.
 func (c *Cell) UnderFaults() (ms, silent float64, ok bool) {
 	ms, ok = c.Metrics["longest_gap_ms"]
-	if c.Experiment != Storm || c.Stalled() || !ok {
+	if c.Experiment != Nemesis || c.Stalled() || !ok {
 		return 0, 0, false
 	}
 	var n, none float64
@@ -117,9 +117,9 @@ func (c *Cell) outageText() string {
 	return "no writes for " + Duration(ms)
 }
 
-// Reservations are what a reader must know of a judged fault, whatever its
+// Caveats are what a reader must know of a judged fault, whatever its
 // verdict, "" if there is nothing.
-func (c *Cell) Reservations() string {
+func (c *Cell) Caveats() string {
 	var parts []string
 	if c.Metrics["no_survivors"] > 0 {
 		parts = append(parts, "no server was readable")

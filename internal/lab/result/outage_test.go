@@ -36,7 +36,7 @@ func TestOutage(t *testing.T) {
 		{"an older one that never wrote again", result.Cell{Metrics: metrics{"longest_gap_ms": 65000}}, "writes did not resume within 1 min 5 s", false},
 		{"writes first, and then never again", result.Cell{Metrics: metrics{"first_ack_ms": 6, "outage_ms": 65000, "outage_open": 1, "not_writable": 1}}, "writes did not resume within 1 min 5 s", true},
 		{"a lab that stood still", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500}, Events: []result.Event{{AtMs: 6, Kind: result.EventFirstAck}}}, "not timed because the lab stalled for 2.5 s", false},
-		{"one fault after another", result.Cell{Experiment: result.Storm, Series: []result.Second{{T: -2}, {T: -1, Acked: 9}, {T: 0}}, Metrics: metrics{"first_ack_ms": 6, "outage_ms": 21, "again_ms": 21, "longest_gap_ms": 18700}},
+		{"one fault after another", result.Cell{Experiment: result.Nemesis, Series: []result.Second{{T: -2}, {T: -1, Acked: 9}, {T: 0}}, Metrics: metrics{"first_ack_ms": 6, "outage_ms": 21, "again_ms": 21, "longest_gap_ms": 18700}},
 			"during the faults, no writes for up to 18.7 s, and in 50% of the seconds; after the last fault, no writes for 21 ms", false},
 		{"and a setup that stopped", result.Cell{Metrics: metrics{"lab_stalled_ms": 2500, "not_writable": 1}}, "writes did not resume", false},
 	} {
@@ -97,7 +97,7 @@ func TestBoundNeedsLag(t *testing.T) {
 		{"holdfast", "partition", 0, true}, {"holdfast", "freeze", 0, true}, {"holdfast", "nemesis", 0, true},
 	} {
 		var cells []result.Cell
-		for i := range result.FewestForRisk {
+		for i := range result.MinTrialsForRisk {
 			cell := cut(c.setup, i+1, result.Held, metrics{"acked": 100, "lost": 0, "first_ack_ms": 5})
 			cell.Fault, cell.Params["lag_ms"] = c.fault, c.lag
 			cells = append(cells, cell)

@@ -11,20 +11,20 @@ import (
 // holds 1 says that there is none worth speaking of, however small the noise.
 const smallMargin = 0.05
 
-// Reading says in words what a ratio shows, and whether that is a difference.
+// InterpretRatio says in words what a ratio shows, and whether that is a difference.
 // noise is the half-width of the noise between equal cells as a fraction, 0
 // where it is not known. An interval that holds 1 shows that two things are
 // alike only where it is no wider than the noise (or than 5 %); a wider one
 // shows that there were not enough repetitions to tell.
-func Reading(ratio, lo, hi, noise float64) (text string, different bool) {
+func InterpretRatio(ratio, lo, hi, noise float64) (text string, different bool) {
 	reach := math.Max(hi-1, 1/math.Max(lo, 1e-9)-1) // how far from 1 it goes, either way
-	holdsOne := lo <= 1 && hi >= 1
+	includesOne := lo <= 1 && hi >= 1
 	switch {
-	case holdsOne && noise > 0 && reach <= noise:
+	case includesOne && noise > 0 && reach <= noise:
 		return "no difference beyond the noise of ± " + margin(noise), false
-	case holdsOne && reach <= smallMargin:
+	case includesOne && reach <= smallMargin:
 		return "no difference beyond ± " + margin(reach), false
-	case holdsOne:
+	case includesOne:
 		return fmt.Sprintf("not enough repetitions: could be %s to %s", moreOrLess(lo), moreOrLess(hi)), false
 	case noise > 0 && math.Abs(math.Log(ratio)) <= math.Log1p(noise):
 		return "no difference beyond the noise of ± " + margin(noise), false

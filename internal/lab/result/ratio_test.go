@@ -23,7 +23,7 @@ func TestReading(t *testing.T) {
 		{1, 0, 1, 0, "not enough repetitions: could be a tenth or less to the same"},
 		{1.4, 0.01, 8419, 0.2, "not enough repetitions: could be a tenth or less to ten times or more"},
 	} {
-		got, different := Reading(tt.ratio, tt.lo, tt.hi, tt.noise)
+		got, different := InterpretRatio(tt.ratio, tt.lo, tt.hi, tt.noise)
 		if got != tt.want || different != (tt.want == "") {
 			t.Errorf("%v (%v to %v, noise %v): %q, %v; want %q", tt.ratio, tt.lo, tt.hi, tt.noise, got, different, tt.want)
 		}
@@ -37,9 +37,9 @@ func TestPlanned(t *testing.T) {
 	}
 }
 
-func composed(setup string, whole, flush, replication, lock float64) Cell {
+func composed(setup string, totals, flush, replication, lock float64) Cell {
 	return Cell{Setup: setup, Experiment: "commit", Params: map[string]any{"disk": "d", "clients": 1}, Verdict: Held,
-		Metrics: map[string]float64{"latency_mean_ms": whole, "commit_flush_ms": flush, "replication_ms": replication, "lock_ms": lock, "wait_samples": 500}}
+		Metrics: map[string]float64{"latency_mean_ms": totals, "commit_flush_ms": flush, "replication_ms": replication, "lock_ms": lock, "wait_samples": 500}}
 }
 
 // TestCompose: the parts add up to the whole, a rest below zero included, and
@@ -55,7 +55,7 @@ func TestCompose(t *testing.T) {
 	} {
 		run := &Run{Cells: tt.cells}
 		g := Groups(run)[0]
-		c, ok := Compose(&g)
+		c, ok := CommitBreakdown(&g)
 		if !ok || len(c.Parts) != len(tt.want) {
 			t.Fatalf("%s: %+v, %v", name, c, ok)
 		}
@@ -69,20 +69,20 @@ func TestCompose(t *testing.T) {
 				t.Errorf("%s: %s from %v to %v", name, p.Name, p.Lo, p.Hi)
 			}
 		}
-		if math.Abs(sum-c.Whole.Ms) > 1e-9 {
-			t.Errorf("%s: the parts come to %v of %v", name, sum, c.Whole.Ms)
+		if math.Abs(sum-c.Total.Ms) > 1e-9 {
+			t.Errorf("%s: the parts come to %v of %v", name, sum, c.Total.Ms)
 		}
 	}
 	open := composed("a", 9, 0.4, 1, 0)
 	open.Metrics["service_mean_ms"] = 2
 	g := Groups(&Run{Cells: []Cell{open}})[0]
-	if c, _ := Compose(&g); c.Whole.Ms != 2 {
-		t.Errorf("of an open loop %v ms are taken apart, want the 2 of its transactions", c.Whole.Ms)
+	if c, _ := CommitBreakdown(&g); c.Total.Ms != 2 {
+		t.Errorf("of an open loop %v ms are taken apart, want the 2 of its transactions", c.Total.Ms)
 	}
 	old := composed("a", 2, 0.4, 1, 0)
 	delete(old.Metrics, "replication_ms")
 	g = Groups(&Run{Cells: []Cell{old}})[0]
-	if c, ok := Compose(&g); ok {
+	if c, ok := CommitBreakdown(&g); ok {
 		t.Errorf("parts that nobody measured: %+v", c)
 	}
 }

@@ -124,7 +124,7 @@ func Decode(data []byte) (*Run, error) {
 		Schema *int `json:"schema"`
 	}
 	if err := json.Unmarshal(data, &head); err != nil {
-		return nil, explain(data, err)
+		return nil, decodeError(data, err)
 	}
 	switch {
 	case head.Schema == nil:
@@ -136,7 +136,7 @@ func Decode(data []byte) (*Run, error) {
 	}
 	var run Run
 	if err := json.Unmarshal(data, &run); err != nil {
-		return nil, explain(data, err)
+		return nil, decodeError(data, err)
 	}
 	if err := rejectNulls(data); err != nil {
 		return nil, err
@@ -159,7 +159,7 @@ func rejectNulls(data []byte) error {
 		Summary []nullable `json:"summary"`
 	}
 	if err := json.Unmarshal(data, &doc); err != nil {
-		return explain(data, err)
+		return decodeError(data, err)
 	}
 	for list, entries := range map[string][]nullable{"cells": doc.Cells, "summary": doc.Summary} {
 		for i, e := range entries {
@@ -174,8 +174,8 @@ func rejectNulls(data []byte) error {
 	return nil
 }
 
-// explain turns a decoder's error into one that says where and what.
-func explain(data []byte, err error) error {
+// decodeError turns a decoder's error into one that says where and what.
+func decodeError(data []byte, err error) error {
 	var syntax *json.SyntaxError
 	var typ *json.UnmarshalTypeError
 	switch {
@@ -188,7 +188,7 @@ func explain(data []byte, err error) error {
 	case errors.As(err, &typ):
 		what := "unexpected " + typ.Value
 		if typ.Field != "" {
-			what = fmt.Sprintf("%q is a %s, expected %s", typ.Field, typ.Value, describe(typ.Type))
+			what = fmt.Sprintf("%q is a %s, expected %s", typ.Field, typ.Value, jsonTypeName(typ.Type))
 		}
 		return formatError(data, typ.Offset-1, what)
 	default:
@@ -204,8 +204,8 @@ func endsEarly(data []byte, syntax *json.SyntaxError) bool {
 		strings.Contains(msg, "invalid character ' '") && !bytes.HasSuffix(data, []byte(" "))
 }
 
-// describe names a Go type in JSON's words.
-func describe(t reflect.Type) string {
+// jsonTypeName names a Go type in JSON's words.
+func jsonTypeName(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Bool:
 		return "true or false"

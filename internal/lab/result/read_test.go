@@ -106,9 +106,9 @@ func TestWriteKeepsTheFormerRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bad := resulttest.Sample(1, 1)
-	bad.Cells[0].Metrics["tps"] = math.NaN()
-	if err := result.Write(dir, bad); err == nil {
+	notFinite := resulttest.Sample(1, 1)
+	notFinite.Cells[0].Metrics["tps"] = math.NaN()
+	if err := result.Write(dir, notFinite); err == nil {
 		t.Fatal("a NaN was written")
 	}
 	after, err := os.ReadFile(result.File(dir))
@@ -192,9 +192,9 @@ func TestReadSaysWhatIsWrong(t *testing.T) {
 
 // TestEveryTruncation cuts a run at each byte: it must never read as whole.
 func TestEveryTruncation(t *testing.T) {
-	whole := strings.TrimSpace(tiny)
-	for n := range len(whole) {
-		run, err := result.Decode([]byte(whole[:n]))
+	totals := strings.TrimSpace(tiny)
+	for n := range len(totals) {
+		run, err := result.Decode([]byte(totals[:n]))
 		if err == nil {
 			t.Fatalf("cut at byte %d, it reads as a whole run: %+v", n, run)
 		}

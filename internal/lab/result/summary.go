@@ -12,7 +12,7 @@ func Summarise(run *Run) []Summary {
 	groups := Groups(run)
 	for len(groups) > 0 {
 		n := 1
-		for n < len(groups) && sameBase(&groups[0], &groups[n]) {
+		for n < len(groups) && sameSetupAndDisk(&groups[0], &groups[n]) {
 			n++
 		}
 		out = append(out, summariseSetup(groups[:n]))
@@ -24,8 +24,8 @@ func Summarise(run *Run) []Summary {
 	return out
 }
 
-// sameBase tells whether two groups are of one setup on one disk.
-func sameBase(a, b *Group) bool {
+// sameSetupAndDisk tells whether two groups are of one setup on one disk.
+func sameSetupAndDisk(a, b *Group) bool {
 	return a.Setup == b.Setup && DiskLabel(a.Params) == DiskLabel(b.Params) && a.Simulated == b.Simulated
 }
 
@@ -93,7 +93,7 @@ func summariseGroup(g *Group) Summary {
 		Metrics: map[string]float64{}}
 	addTotals(s.Metrics, g)
 	for _, name := range metricNames(g) {
-		if !totalled(name) {
+		if !isAdditive(name) {
 			spread, _ := g.Spread(name)
 			s.Metrics[name] = spread.Median
 		}
@@ -125,8 +125,8 @@ func sentence(setup string, params map[string]any, clauses []string) string {
 	return On(setup, params) + ": " + strings.Join(kept, "; ") + "."
 }
 
-// totalled tells the metrics that add up over cells from those that do not.
-func totalled(name string) bool {
+// isAdditive tells the metrics that add up over cells from those that do not.
+func isAdditive(name string) bool {
 	switch name {
 	case "acked", "refused", "unknown", "lost", "recovered", "ghost", "phantom", "duplicated", "failed":
 		return true
@@ -136,7 +136,7 @@ func totalled(name string) bool {
 
 func addTotals(into map[string]float64, g *Group) {
 	for _, name := range metricNames(g) {
-		if totalled(name) {
+		if isAdditive(name) {
 			for _, v := range g.Values(name) {
 				into[name] += v
 			}
@@ -154,8 +154,8 @@ func metricNames(g *Group) []string {
 	return sortedKeys(seen)
 }
 
-// because quotes the first reason among the cells with one of the verdicts.
-func because(g *Group, verdicts ...string) string {
+// quotedReason quotes the first reason among the cells with one of the verdicts.
+func quotedReason(g *Group, verdicts ...string) string {
 	for _, c := range g.Cells {
 		for _, v := range verdicts {
 			if c.Verdict == v && c.Why != "" {

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// severalFaults is the number of fault groups from which those that went well
+// collapseFrom is the number of fault groups from which those that went well
 // are no longer listed one by one.
-const severalFaults = 5
+const collapseFrom = 5
 
 // faultClauses say of every fault what it did; of many, what went wrong and how
 // many did not.
@@ -16,14 +16,14 @@ func faultClauses(groups []*Group) []string {
 	var clauses []string
 	var well, kinds, acked = 0, map[string]bool{}, 0.0
 	for _, g := range groups {
-		if len(groups) >= severalFaults && unharmed(g) {
+		if len(groups) >= collapseFrom && isClean(g) {
 			s, _ := g.Spread("acked")
 			one, _ := FaultNoun(g.Fault(), g.Experiment)
 			well, acked = well+CountFaults(g.Usable()...), acked+s.Sum
 			kinds[one] = true
 			continue
 		}
-		clauses = append(clauses, shortFault(g, len(clauses) == 0))
+		clauses = append(clauses, briefFaultClause(g, len(clauses) == 0))
 	}
 	if well == 0 {
 		return clauses
@@ -33,21 +33,21 @@ func faultClauses(groups []*Group) []string {
 	return append([]string{text}, clauses...)
 }
 
-// unharmed: judged, nothing lost, nothing odd, and it came back every time.
-func unharmed(g *Group) bool {
+// isClean: judged, nothing lost, nothing odd, and it came back every time.
+func isClean(g *Group) bool {
 	lost, counted := g.Spread("lost")
-	return counted && lost.Sum == 0 && g.Verdict() == Held && len(stayedAway(g)) == 0 && !g.Stopped()
+	return counted && lost.Sum == 0 && g.Verdict() == Held && len(failedRecoveries(g)) == 0 && !g.Stopped()
 }
 
-// shortFault says less about every fault group after the first.
-func shortFault(g *Group, first bool) string {
+// briefFaultClause says less about every fault group after the first.
+func briefFaultClause(g *Group, first bool) string {
 	usable := g.Usable()
-	if first || !unharmed(g) {
+	if first || !isClean(g) {
 		return faultClause(g, true)
 	}
 	acked, _ := g.Spread("acked")
 	text := fmt.Sprintf("lost nothing in %s (%s acknowledged writes", faultsText(g), Count(acked.Sum))
-	if g.ShowsLoss() && len(usable) >= FewestForRisk {
+	if g.CanDetectLoss() && len(usable) >= MinTrialsForRisk {
 		text += "; the probability of loss is below " + PercentUp(UpperBound(0, len(usable)))
 	}
 	return text + ")"
@@ -75,7 +75,7 @@ func faultsText(g *Group) string {
 func faultClause(g *Group, short bool) string {
 	one, many := FaultNoun(g.Fault(), g.Experiment)
 	usable := g.Usable()
-	why := because(g, Unknown, Invalid)
+	why := quotedReason(g, Unknown, Invalid)
 	if short {
 		why = ""
 	}
@@ -104,8 +104,8 @@ func faultClause(g *Group, short bool) string {
 		parts = append(parts, lossClause(g, faults, lossy, acked.Sum, lost.Sum))
 	}
 	parts = append(parts, anomalies(g)...)
-	parts = append(parts, stayedAway(g)...)
-	parts = append(parts, cmp.Or(bucketOutageClause(g), againClause(g, short)))
+	parts = append(parts, failedRecoveries(g)...)
+	parts = append(parts, cmp.Or(bucketOutageClause(g), downtimeClause(g, short)))
 	if n := len(g.Cells) - len(usable); n > 0 {
 		parts = append(parts, fmt.Sprintf("%s gave no result%s", plural(n, "further "+one, "further "+many), why))
 	}
@@ -115,10 +115,10 @@ func faultClause(g *Group, short bool) string {
 // boundText is what follows from faults of which none was lossy.
 func boundText(g *Group, one string) string {
 	n := len(g.Usable())
-	if !g.ShowsLoss() {
+	if !g.CanDetectLoss() {
 		return "the standbys had no lag, so asynchronous replication might have lost nothing too"
 	}
-	if n < FewestForRisk {
+	if n < MinTrialsForRisk {
 		return "too few to estimate the risk of a loss"
 	}
 	return fmt.Sprintf("the probability of loss per %s is below %s at 95 %% confidence", one, PercentUp(UpperBound(0, n)))
@@ -135,7 +135,7 @@ func lossClause(g *Group, faults string, lossy int, acked, lost float64) string 
 	if ms, ok := g.Spread("lost_ms"); ok && !pooled {
 		detail = append(detail, "at worst the last "+Duration(ms.Max))
 	}
-	if lossy < n && n >= FewestForRisk && !pooled {
+	if lossy < n && n >= MinTrialsForRisk && !pooled {
 		lo, hi := rateInterval(lossy, n)
 		detail = append(detail, fmt.Sprintf("the probability of loss is between %s and %s at 95 %% confidence", percentDown(lo), PercentUp(hi)))
 	}
@@ -177,14 +177,14 @@ func anomalies(g *Group) []string {
 		parts = append(parts, g.inOf(n)+" no server was readable, which counts as total loss")
 	}
 	if n := g.brokenCells(); n > 0 && !explained {
-		parts = append(parts, fmt.Sprintf("broken in %d of %d%s", n, len(g.Usable()), because(g, Broken)))
+		parts = append(parts, fmt.Sprintf("broken in %d of %d%s", n, len(g.Usable()), quotedReason(g, Broken)))
 	}
 	return parts
 }
 
-// stayedAway says how often nobody took over, and how often somebody who was
+// failedRecoveries says how often nobody took over, and how often somebody who was
 // away did not come back.
-func stayedAway(g *Group) []string {
+func failedRecoveries(g *Group) []string {
 	var parts []string
 	for _, a := range []struct{ metric, what string }{
 		{"not_taken_over", "no failover happened before the timeout"}, {"not_rejoined", "a node did not rejoin"},
@@ -196,9 +196,9 @@ func stayedAway(g *Group) []string {
 	return parts
 }
 
-// againClause: for how long nothing was written, and where that never ended or
+// downtimeClause: for how long nothing was written, and where that never ended or
 // was not timed.
-func againClause(g *Group, short bool) string {
+func downtimeClause(g *Group, short bool) string {
 	usable := len(g.Usable())
 	stopped := g.count((*Cell).Stopped)
 	if stopped == usable {

@@ -37,11 +37,11 @@ func commitClause(groups []*Group, short bool) string {
 			text += fmt.Sprintf(" (medians of up to %d runs)", reps)
 		}
 	}
-	return join(text, unusable(groups, "commit measurement", short))
+	return join(text, unusableClause(groups, "commit measurement", short))
 }
 
-// unusable says how many of the groups' cells gave no figure, "" for none.
-func unusable(groups []*Group, what string, short bool) string {
+// unusableClause says how many of the groups' cells gave no figure, "" for none.
+func unusableClause(groups []*Group, what string, short bool) string {
 	cells, failed, invalid := 0, 0, 0
 	for _, g := range groups {
 		cells += len(g.Cells)
@@ -63,7 +63,7 @@ func unusable(groups []*Group, what string, short bool) string {
 		text = join(text, fmt.Sprintf("%d%s discarded as invalid", invalid, of))
 	}
 	for _, g := range groups {
-		if why := because(g, Unknown, Invalid); text != "" && why != "" && !short {
+		if why := quotedReason(g, Unknown, Invalid); text != "" && why != "" && !short {
 			return text + why
 		}
 	}
@@ -90,7 +90,7 @@ func flushClause(groups []*Group, short bool) string {
 		text = fmt.Sprintf("a flush takes %s to %s ms (median), depending on the write pattern and sync call (%d combinations)",
 			Figure(s.Min), Figure(s.Max), s.N)
 	}
-	return join(text, unusable(groups, "flush measurement", short))
+	return join(text, unusableClause(groups, "flush measurement", short))
 }
 
 func roundTripClause(g *Group) string {
@@ -102,7 +102,7 @@ func roundTripClause(g *Group) string {
 		parts = append(parts, "SELECT 1 takes "+Figure(s.Median)+" ms")
 	}
 	if len(parts) == 0 {
-		return "the round trip was not measured" + because(g, Unknown, Invalid)
+		return "the round trip was not measured" + quotedReason(g, Unknown, Invalid)
 	}
 	return strings.Join(parts, " and ") + " at the median"
 }
@@ -111,7 +111,7 @@ func roundTripClause(g *Group) string {
 func otherClause(g *Group) string {
 	usable := g.Usable()
 	if len(usable) == 0 {
-		return fmt.Sprintf("%s gave no valid result%s", g.Experiment, because(g, Unknown, Invalid))
+		return fmt.Sprintf("%s gave no valid result%s", g.Experiment, quotedReason(g, Unknown, Invalid))
 	}
 	text := cmp.Or(storageClause(g), restoreClause(g), fmt.Sprintf("%s ran %s", g.Experiment, plural(len(usable), "time", "times")))
 	if n := len(g.Cells) - len(usable); n > 0 {

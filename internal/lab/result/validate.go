@@ -50,16 +50,16 @@ func Validate(run *Run) error {
 			return err
 		}
 	}
-	if c := run.Cost; c != nil && (bad(c.Amount) || c.Amount < 0) {
+	if c := run.Cost; c != nil && (notFinite(c.Amount) || c.Amount < 0) {
 		return invalid("cost.amount", "is %v: expected a non-negative amount", c.Amount)
 	}
 	for i, n := range run.Noise {
-		if bad(n.HalfWidth) || n.HalfWidth < 0 {
+		if notFinite(n.HalfWidth) || n.HalfWidth < 0 {
 			return invalid(fmt.Sprintf("noise[%d].half_width", i), "is %v: expected a non-negative fraction", n.HalfWidth)
 		}
 	}
 	for i, c := range run.Comparisons {
-		if bad(c.Ratio) || bad(c.Lo) || bad(c.Hi) || c.Ratio < 0 || c.Lo < 0 {
+		if notFinite(c.Ratio) || notFinite(c.Lo) || notFinite(c.Hi) || c.Ratio < 0 || c.Lo < 0 {
 			return invalid(fmt.Sprintf("comparisons[%d]", i), "is %v (%v to %v): expected finite, non-negative ratios", c.Ratio, c.Lo, c.Hi)
 		}
 		if c.Lo > c.Hi {
@@ -87,14 +87,14 @@ func validateCell(c *Cell) *ValidationError {
 	if c.Repetition < 0 {
 		return invalid(".repetition", "is %d: a count cannot be negative", c.Repetition)
 	}
-	if bad(c.StartedS) || c.StartedS < 0 {
+	if notFinite(c.StartedS) || c.StartedS < 0 {
 		return invalid(".started_s", "is %v: expected a non-negative number of seconds", c.StartedS)
 	}
 	if p := c.Promise; p != nil {
 		if p.Lose != LoseNothing && p.Lose != LoseMillis && p.Lose != LoseUnbounded {
 			return invalid(".promise.lose", "is %q: expected one of %s, %s, %s", p.Lose, LoseNothing, LoseMillis, LoseUnbounded)
 		}
-		if bad(p.Ms) || p.Ms < 0 {
+		if notFinite(p.Ms) || p.Ms < 0 {
 			return invalid(".promise.ms", "is %v: expected a non-negative number of milliseconds", p.Ms)
 		}
 	}
@@ -126,7 +126,7 @@ func validateMetrics(metrics map[string]float64) *ValidationError {
 		switch {
 		case name == "":
 			return invalid(".metrics", "has a metric without a name")
-		case bad(v):
+		case notFinite(v):
 			return invalid(where, "is %v: omit a metric that was not measured", v)
 		case v < 0 && slices.Contains(countMetrics, name):
 			return invalid(where, "is %v: a count cannot be negative", v)
@@ -153,7 +153,7 @@ func validateParam(value any) *ValidationError {
 	case nil, bool, string, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64:
 		return nil
 	case float64:
-		if bad(v) {
+		if notFinite(v) {
 			return invalid("", "is %v, which is not a number", v)
 		}
 	case float32:
@@ -177,7 +177,7 @@ func validateParam(value any) *ValidationError {
 func validateSeries(series []Second) *ValidationError {
 	for i, s := range series {
 		where := fmt.Sprintf(".series[%d]", i)
-		if bad(s.T) {
+		if notFinite(s.T) {
 			return invalid(where+".t_s", "is %v, which is not a time", s.T)
 		}
 		if s.Acked < 0 || s.Refused < 0 || s.Unknown < 0 {
@@ -190,11 +190,11 @@ func validateSeries(series []Second) *ValidationError {
 func validateDisk(series []DiskSecond) *ValidationError {
 	for i, s := range series {
 		where := fmt.Sprintf(".disk_series[%d]", i)
-		if bad(s.T) {
+		if notFinite(s.T) {
 			return invalid(where+".t_s", "is %v, which is not a time", s.T)
 		}
 		for _, v := range []float64{s.Ops, s.Flushes, s.Bytes} {
-			if bad(v) || v < 0 {
+			if notFinite(v) || v < 0 {
 				return invalid(where, "has a rate of %v: a count cannot be negative", v)
 			}
 		}
@@ -219,14 +219,14 @@ func validateIDs(ids []IDRange) *ValidationError {
 
 func validateEvents(events []Event) *ValidationError {
 	for i, e := range events {
-		if bad(e.AtMs) || bad(e.UntilMs) {
+		if notFinite(e.AtMs) || notFinite(e.UntilMs) {
 			return invalid(fmt.Sprintf(".events[%d]", i), "is at %v until %v, which is not a time", e.AtMs, e.UntilMs)
 		}
 	}
 	return nil
 }
 
-func bad(v float64) bool { return math.IsNaN(v) || math.IsInf(v, 0) }
+func notFinite(v float64) bool { return math.IsNaN(v) || math.IsInf(v, 0) }
 
 func invalid(where, format string, args ...any) *ValidationError {
 	return &ValidationError{Where: where, Problem: fmt.Sprintf(format, args...)}

@@ -59,19 +59,19 @@ func Exit(run *Run) string {
 	if !run.ChecksControls() {
 		return Worst(run)
 	}
-	honest := Held
+	verdict := Held
 	if _, missed := Selftest(run); len(missed) > 0 {
 		if run.Study == StudySelftest {
 			return Unknown
 		}
-		honest = Unknown // a real loss still counts
+		verdict = Unknown // a real loss still counts
 	}
 	for i := range run.Cells {
 		if c := &run.Cells[i]; !run.Setup(c.Setup).Control {
-			honest = Worse(honest, c.Verdict)
+			verdict = Worse(verdict, c.Verdict)
 		}
 	}
-	return honest
+	return verdict
 }
 
 // Selftest tells which controls a run caught at least once, and which it missed

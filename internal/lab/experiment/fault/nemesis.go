@@ -21,7 +21,7 @@ import (
 // The cell's times count from that moment.
 func nemesis() drill {
 	return drill{
-		name: result.Storm, about: "inject a seeded random sequence of faults",
+		name: result.Nemesis, about: "inject a seeded random sequence of faults",
 		keys: []string{"hold", "dba"}, requires: []place.Capability{place.CanPartition},
 		groups: func(spec config.Experiment, on setup.Kind) []experiment.Params {
 			if on.Heals == 0 {
