@@ -8,15 +8,15 @@ import (
 
 const confidence = 0.95
 
-// Part is one share of a commit's time over the repetitions of a group, in ms:
-// their mean with its 95 % interval.
+// Part is one component of a transaction's latency, in ms: the mean over a group's
+// repetitions, with its 95 % interval.
 type Part struct {
 	Name   string
 	Ms     float64
-	Lo, Hi float64 // both NaN where one repetition bounds nothing
+	Lo, Hi float64 // NaN for a single repetition
 }
 
-// Bounded says whether the part has an interval.
+// Bounded reports whether the part has an interval.
 func (p Part) Bounded() bool { return !math.IsNaN(p.Lo) && !math.IsNaN(p.Hi) }
 
 // Names of the parts of a commit.
@@ -27,24 +27,21 @@ const (
 	PartRest        = "other"
 )
 
-// Breakdown is what the transactions of a group are made of.
+// Breakdown splits a group's mean transaction latency into parts.
 type Breakdown struct {
 	Total     Part
-	Parts     []Part // in the order in which they come, the rest last; they add up to the whole
-	DiskFlush *Part  // what one flush took by the disk's own clock, nil where it has none
+	Parts     []Part // they add up to Total; the remainder is last
+	DiskFlush *Part  // the duration of one flush as timed by the disk, or nil
 	N         int    // repetitions
 	Samples   float64
 }
 
-// lockShare is the part of the whole from which waiting for rows is told apart
-// from the rest.
+// lockShare is the share of the total from which row locks get a part of their own.
 const lockShare = 0.02
 
-// CommitBreakdown takes a group's mean transaction apart; ok is false where the parts
-// were not measured. The whole is the time that a transaction itself took: of an
-// open loop, without the time that it waited for its start. The parts are
-// those of the waits that were sampled, the rest is the difference; it can come
-// out below zero where sampling erred by more than there is.
+// CommitBreakdown splits a commit group's mean latency by the sampled wait events. ok is false if
+// none were sampled. In an open loop, the total is the service time, without queueing.
+// The last part is the remainder, which sampling error can make negative.
 func CommitBreakdown(g *Group) (c Breakdown, ok bool) {
 	var totals, flush, replication, locks, rest, disk []float64
 	for _, cell := range g.Usable() {
@@ -97,8 +94,7 @@ func newPart(name string, v []float64) Part {
 	return p
 }
 
-// Names of the parts of a transaction that waits for storage, besides those of a
-// commit.
+// Names of the further parts of a storage-bound transaction.
 const (
 	PartReads  = "page reads"
 	PartWrites = "data writes"
@@ -106,9 +102,8 @@ const (
 	PartClient = "client and others"
 )
 
-// StorageBreakdown takes the mean transaction of a group apart by what diagnose
-// found; ok is false where it found nothing. The last part is what is left of the
-// whole, which is what the client saw.
+// StorageBreakdown splits a group's mean client latency by the findings of diagnose.
+// ok is false if there are none. The last part is the remainder.
 func StorageBreakdown(g *Group) (c Breakdown, ok bool) {
 	names := []struct{ part, metric string }{
 		{PartReads, "page_read_ms"}, {PartFlush, "commit_flush_ms"}, {PartWrites, "data_write_ms"},
@@ -144,7 +139,7 @@ func StorageBreakdown(g *Group) (c Breakdown, ok bool) {
 	return c, true
 }
 
-// allLatency is the mean of all transactions, those of readers beside included.
+// allLatency returns the mean latency of updates and concurrent reads together.
 func allLatency(m map[string]float64) (ms float64, ok bool) {
 	ms, ok = m["latency_mean_ms"]
 	if r, beside := m["read_latency_mean_ms"]; ok && beside && m["tps"]+m["read_tps"] > 0 {

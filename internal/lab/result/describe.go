@@ -103,7 +103,8 @@ func LocalSimulation() []string {
 }
 
 const (
-	simulatedDisks   = "Disks: a FUSE file system keeps flushed data, drops the rest on a power cut, and adds the flush latency of the disk it models. The figures describe %s on that model, not real hardware."
+	simulatedDisks = "Disks: a FUSE file system keeps flushed data, drops the rest on a power cut, and adds the flush latency of the disk it models. " +
+		"The figures describe %s on that model, not real hardware."
 	simulatedHosts   = "Hosts: each has its own namespaces, processes and address. All share this machine's CPUs, kernel and clock."
 	simulatedPower   = "Power cuts: the lab disconnects the host's network, kills its processes, then drops unflushed data."
 	simulatedNetwork = "Network: round trips take loopback time unless the environment says otherwise. Synchronous replication is slower between real servers."

@@ -31,7 +31,9 @@ func (g *Group) Downtimes() (Times, bool) { return timesOf(g.Usable(), (*Cell).D
 // restarted or replaced a failed primary. The measured outage then excludes the
 // operator's response time and must not be compared with an automatic failover.
 func (g *Group) WaitsForOperator() bool {
-	primaryDies := slices.Contains([]string{"host-power", "host-lost", "all-power", "site-lost", "double-failure", "resync-failure", "postgres-kill"}, g.Fault())
+	primaryDies := slices.Contains([]string{
+		"host-power", "host-lost", "all-power", "site-lost", "double-failure", "resync-failure", "postgres-kill",
+	}, g.Fault())
 	return ByOperator(g.Cells) && (primaryDies || g.Params["promote"] == true)
 }
 

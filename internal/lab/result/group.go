@@ -18,11 +18,11 @@ type Group struct {
 	Params     map[string]any
 	Simulated  bool
 	Cells      []*Cell // by repetition
-	Extra      string  // params beyond Conditions that tell it from its like: "rate 500"
+	Extra      string  // parameters that distinguish it from groups with the same Conditions: "rate 500"
 }
 
-// Key names the group that a cell belongs to. Equal params have equal keys,
-// whether they come from a study or from a run.json.
+// Key identifies a cell's group. Equal parameters give equal keys, whether they
+// come from a study or from run.json.
 func Key(c *Cell) string {
 	params, err := json.Marshal(c.Params)
 	if err != nil { // Validate refuses such params
@@ -67,8 +67,7 @@ func Groups(run *Run) []Group {
 	return groups
 }
 
-// setExtra fills Extra where setup, disk, experiment and conditions are the
-// same: with the params that differ.
+// setExtra sets Extra on groups that would otherwise have the same label.
 func setExtra(groups []Group) {
 	alike := map[string][]*Group{}
 	for i := range groups {
@@ -100,7 +99,7 @@ func setExtra(groups []Group) {
 	}
 }
 
-// Conditions says what distinguishes the group beyond setup and disk, "" if nothing does.
+// Conditions describes the group's parameters beyond setup and disk. It may be "".
 func (g *Group) Conditions() string {
 	c := Conditions(g.Params)
 	if c == "" || g.Extra == "" {
@@ -109,7 +108,7 @@ func (g *Group) Conditions() string {
 	return c + ", " + g.Extra
 }
 
-// Fault is what was done to the group's setup, "" for a measurement.
+// Fault returns the injected fault, or "" for a measurement.
 func (g *Group) Fault() string {
 	for _, c := range g.Cells {
 		if c.Fault != "" {
@@ -119,9 +118,11 @@ func (g *Group) Fault() string {
 	return ""
 }
 
-// faultExperiments inject a fault even in cells that failed before they could say so.
-var faultExperiments = []string{"power-off", "host-lost", "two-hosts", "site-loss", "lose-standbys", "standby-power-off", "all-off", "partition", "freeze", "restart", "failover",
-	"postgres-kill", "double-failure", "resync-failure", "disk-full", "disk-hang", "switchover", "cancel-storm", "nemesis", BucketOutage}
+// faultExperiments count as faults even if their cells failed before Fault was set.
+var faultExperiments = []string{
+	"power-off", "host-lost", "two-hosts", "site-loss", "lose-standbys", "standby-power-off", "all-off", "partition", "freeze", "restart", "failover",
+	"postgres-kill", "double-failure", "resync-failure", "disk-full", "disk-hang", "switchover", "cancel-storm", "nemesis", BucketOutage,
+}
 
 // diskOrder is from the fastest flush to the slowest.
 var diskOrder = []string{"instance-nvme", "local-nvme", "gp3-3000", "cloud-volume"}
@@ -152,8 +153,7 @@ func compareParams(a, b map[string]any) int {
 	return 0
 }
 
-// compareValues compares numbers as numbers and everything else as text;
-// what is absent comes first.
+// compareValues compares numbers numerically and other values as text. A missing value comes first.
 func compareValues(a, b any) int {
 	x, okX := Number(a)
 	y, okY := Number(b)
@@ -195,7 +195,7 @@ func Number(v any) (float64, bool) {
 	}
 }
 
-// ParamText writes a param as people write it: 8, local-nvme, true.
+// ParamText formats a parameter: 8, local-nvme, true. It returns "" for nil.
 func ParamText(v any) string {
 	switch t := v.(type) {
 	case nil:
@@ -218,7 +218,7 @@ func ParamText(v any) string {
 // Disk returns the name of the disk that the group ran on, "" if it has none.
 func (g *Group) Disk() string { return ParamText(g.Params["disk"]) }
 
-// IsFault tells a group that injected a fault from one that only measured.
+// IsFault reports whether the group's experiment injects a fault.
 func (g *Group) IsFault() bool {
 	if slices.Contains(faultExperiments, g.Experiment) {
 		return true
@@ -234,8 +234,7 @@ func (g *Group) IsFault() bool {
 	return false
 }
 
-// Usable returns the cells whose numbers count: judged ones. The others failed
-// (unknown) or must not be used (invalid).
+// Usable returns the held and broken cells. Only their metrics enter any statistic.
 func (g *Group) Usable() []*Cell {
 	var out []*Cell
 	for _, c := range g.Cells {
@@ -288,7 +287,7 @@ func SpreadOf(values []float64) (s Spread, ok bool) {
 // Verdict is the worst verdict of the group's cells.
 func (g *Group) Verdict() string { return worstOf(g.Cells) }
 
-// Promise is what the group's setup promised, nil if it was not asked to.
+// Promise returns the setup's promise for the group's fault, or nil.
 func (g *Group) Promise() *Promise {
 	for _, c := range g.Cells {
 		if c.Promise != nil {
@@ -298,7 +297,7 @@ func (g *Group) Promise() *Promise {
 	return nil
 }
 
-// CountFaults returns how often the cells met their fault: once each, or up to repeat_in_load times.
+// CountFaults returns the number of faults injected in the cells: one each, or up to repeat_in_load.
 func CountFaults(cells ...*Cell) int {
 	n := 0
 	for _, c := range cells {
@@ -308,14 +307,14 @@ func CountFaults(cells ...*Cell) int {
 	return n
 }
 
-// RepeatsInLoad reports whether a usable cell met its fault more than once.
+// RepeatsInLoad reports whether a usable cell had more than one fault.
 func (g *Group) RepeatsInLoad() bool { return CountFaults(g.Usable()...) > len(g.Usable()) }
 
-// Planned is the number of cells as a study counts them: what came of one
-// planned cell, such as the steps of a flush ladder, counts once.
+// Planned counts the planned cells that have a result. Several measurements
+// of one planned cell, such as those of the flush experiment, count once.
 func Planned(run *Run) int {
 	seen := map[int]bool{}
-	unnumbered := 0 // of a run from before there were numbers
+	unnumbered := 0 // cells of old runs have no number
 	for i := range run.Cells {
 		if n := run.Cells[i].Planned; n > 0 {
 			seen[n] = true
@@ -326,10 +325,9 @@ func Planned(run *Run) int {
 	return len(seen) + unnumbered
 }
 
-// CanDetectLoss says whether the group's faults could have shown that replication
-// loses writes. Where the standbys hear everything up to the moment at which the
-// primary is gone they are less than a millisecond behind on one machine, and
-// even asynchronous replication hardly loses anything.
+// CanDetectLoss reports whether the group's faults could reveal that replication loses writes.
+// Without injected lag, standbys on one machine are less than a millisecond behind,
+// so even asynchronous replication rarely loses a write.
 func (g *Group) CanDetectLoss() bool {
 	if !slices.Contains([]string{"host-power", "host-lost", "double-failure", FaultNodeKill}, g.Fault()) {
 		return true
@@ -348,7 +346,7 @@ func (g *Group) brokenCells() int {
 	return n
 }
 
-// count is the number of usable cells of which is says so.
+// count returns the number of usable cells for which is returns true.
 func (g *Group) count(is func(*Cell) bool) int {
 	n := 0
 	for _, c := range g.Usable() {

@@ -7,95 +7,94 @@ import (
 	"strings"
 )
 
-// Stalled says that the lab itself stood still during the cell: what was counted
-// holds, and nothing that was timed does.
+// Stalled reports whether the lab stalled during the cell. Its counts are then valid, but its times are not.
 func (c *Cell) Stalled() bool {
 	_, stalled := c.Metrics["lab_stalled_ms"]
 	return stalled
 }
 
-// Stopped says of a judged fault that the setup was not seen to write again, or
-// took no writes in the end.
+// Stopped reports whether writes never resumed after a fault, or stopped again.
+// It is meaningful only for a usable fault cell.
 func (c *Cell) Stopped() bool {
 	if c.Metrics["not_writable"] > 0 {
 		return true
 	}
 	_, timed := c.Metrics["first_ack_ms"]
-	// One that has no times may have the event all the same.
+	// A stalled cell has no times, but it may have the event.
 	return !timed && !slices.ContainsFunc(c.Events, func(e Event) bool { return e.Kind == EventFirstAck })
 }
 
-// Outage is for how long, in ms, nothing was acknowledged from the fault on; of
-// several in one load it is that of the worst. Where open is set it had not ended
-// by itself when the load did: it is a lower bound. ok is false where it was not timed.
+// Outage returns the time without an acknowledged write after the fault, in ms. With several
+// faults in one load, it is the worst. If open is set, the outage did not end by itself
+// and ms is a lower bound. ok is false if it was not timed.
 func (c *Cell) Outage() (ms float64, open, ok bool) {
 	if c.Stalled() {
 		return 0, false, false
 	}
-	// Where nobody took over it was the lab that ended the fault, and the outage with it.
+	// Without a failover, the outage ended only because the lab ended the fault.
 	held, lasted := c.Metrics["held_ms"]
-	ended := lasted && c.Metrics["not_taken_over"] > 0 && c.Metrics["again_ms"] >= held
-	open = c.Stopped() || c.Metrics["outage_open"] > 0 || ended
-	if ms, ok = c.Metrics["outage_ms"]; !ok {
+	endedByLab := lasted && c.Metrics["not_taken_over"] > 0 && c.Metrics["again_ms"] >= held
+	open = c.Stopped() || c.Metrics["outage_open"] > 0 || endedByLab
+	ms, ok = c.Metrics["outage_ms"]
+	if !ok {
 		ms, ok = c.outageFromGaps()
 	}
 	return max(ms, c.Metrics["first_ack_worst_ms"]), open, ok
 }
 
-// outageFromGaps is the outage of a run from before it was measured. The longest
-// gap may have begun before the fault, when standbys were cut off, say: by how
-// much at most the events tell.
+// outageFromGaps estimates the outage of an old run that has no outage_ms. The longest gap
+// may have begun before the fault, so the time since the first event is subtracted.
 func (c *Cell) outageFromGaps() (ms float64, ok bool) {
 	gap, okGap := c.Metrics["longest_gap_ms"]
 	first, okFirst := c.Metrics["first_ack_ms"]
 	return max(gap-c.leadTime(), first, 0), okGap || okFirst
 }
 
-// shortOutage is what comes by chance, in ms: between two writes of a load that
-// nothing holds up.
+// shortOutage is the longest gap between two writes, in ms, that occurs without any fault.
 const shortOutage = 100
 
-// LateOutage says that a write got through before the setup stopped: when that
-// one was acknowledged is not when the setup wrote again.
+// LateOutage reports whether a write succeeded before the outage began.
+// first_ack_ms is then not the time at which writes resumed.
 func (c *Cell) LateOutage() bool {
 	ms, _, ok := c.Outage()
 	first, timed := c.Metrics["first_ack_ms"]
 	return ok && timed && ms-max(first, c.Metrics["first_ack_worst_ms"]) >= shortOutage
 }
 
-// Nemesis is the name of the experiment in which one fault comes after another; an
-// outage counts from the moment when the last is over.
+// Nemesis is the experiment that injects a series of faults. Its outage counts from the end of the last one.
 const Nemesis = "nemesis"
 
-// UnderFaults is, of a storm of faults, the longest time without an acknowledged
-// write, in ms, and the share of its seconds that had none. ok is false for other
-// cells, and where it was not timed.
-func (c *Cell) UnderFaults() (ms, silent float64, ok bool) {
+// UnderFaults describes a nemesis cell while its faults lasted: the longest time without an
+// acknowledged write, in ms, and the share of seconds without one. ok is false for other
+// cells, and if the cell was not timed.
+func (c *Cell) UnderFaults() (ms, idleShare float64, ok bool) {
 	ms, ok = c.Metrics["longest_gap_ms"]
 	if c.Experiment != Nemesis || c.Stalled() || !ok {
 		return 0, 0, false
 	}
-	var n, none float64
+	var n, idle float64
 	for _, s := range c.Series {
 		if s.T >= 0 {
 			break
 		}
-		if n++; s.Acked == 0 {
-			none++
+		n++
+		if s.Acked == 0 {
+			idle++
 		}
 	}
-	return ms, none / max(n, 1), true
+	return ms, idle / max(n, 1), true
 }
 
-// OutageText says in a few words for how long nothing was acknowledged.
+// OutageText describes the cell's outage: "no writes for 1.2 s".
 func (c *Cell) OutageText() string {
 	text := c.outageText()
 	outage, _, _ := c.Outage()
 	if total, open, ok := c.Downtime(); ok && !open && total-outage >= shortOutage {
 		text = fmt.Sprintf("no writes for %s, of which %s came after the fault", Duration(total), Duration(outage))
 	}
-	if ms, silent, ok := c.UnderFaults(); ok && text != "" {
-		text = fmt.Sprintf("during the faults, no writes for up to %s, and in %.0f%% of the seconds; after the last fault, %s", Duration(ms), 100*silent, text)
+	if ms, idleShare, ok := c.UnderFaults(); ok && text != "" {
+		text = fmt.Sprintf("during the faults, no writes for up to %s, and in %.0f%% of the seconds; after the last fault, %s",
+			Duration(ms), 100*idleShare, text)
 	}
 	return text
 }
@@ -117,8 +116,7 @@ func (c *Cell) outageText() string {
 	return "no writes for " + Duration(ms)
 }
 
-// Caveats are what a reader must know of a judged fault, whatever its
-// verdict, "" if there is nothing.
+// Caveats lists the recovery failures and stalls of a usable fault cell, whatever its verdict. It may be "".
 func (c *Cell) Caveats() string {
 	var parts []string
 	if c.Metrics["no_survivors"] > 0 {
@@ -136,13 +134,13 @@ func (c *Cell) Caveats() string {
 	return strings.Join(parts, "; ")
 }
 
-// Times are a time over the cells of a group, where some are lower bounds.
+// Times is the spread of a duration over a group's cells. Some values may be lower bounds.
 type Times struct {
 	Spread
-	open float64 // the shortest that had not ended, +Inf where all had
+	open float64 // the shortest duration that had not ended, or +Inf
 }
 
-// Text writes a figure of the times, with ≥ where it may be a lower bound.
+// Text formats v, with ≥ if it may be a lower bound.
 func (t Times) Text(v float64, format func(float64) string) string {
 	if v >= t.open {
 		return "≥ " + format(v)
@@ -158,7 +156,8 @@ func timesOf(cells []*Cell, of func(*Cell) (ms float64, open, ok bool)) (t Times
 		if !ok {
 			continue
 		}
-		if all = append(all, ms); open {
+		all = append(all, ms)
+		if open {
 			t.open = min(t.open, ms)
 		}
 	}
@@ -169,17 +168,17 @@ func timesOf(cells []*Cell, of func(*Cell) (ms float64, open, ok bool)) (t Times
 // Outages are the outages of the group's usable cells.
 func (g *Group) Outages() (Times, bool) { return timesOf(g.Usable(), (*Cell).Outage) }
 
-// LongestGaps are the longest times between two acknowledged writes, what held
-// writes up before the fault included.
+// LongestGaps returns the longest times between two acknowledged writes. They may begin before the fault.
 func (g *Group) LongestGaps() (Times, bool) {
 	return timesOf(g.Usable(), func(c *Cell) (ms float64, open, ok bool) {
 		ms, ok = c.Metrics["longest_gap_ms"]
-		return ms, c.Metrics["longest_gap_open"] > 0 || !c.Stalled() && c.Stopped(), ok
+		neverResumed := !c.Stalled() && c.Stopped()
+		return ms, c.Metrics["longest_gap_open"] > 0 || neverResumed, ok
 	})
 }
 
-// Stopped says whether any judged cell of the group was not seen to write again.
+// Stopped reports whether writes did not resume in some usable cell of a fault group.
 func (g *Group) Stopped() bool { return g.IsFault() && g.count((*Cell).Stopped) > 0 }
 
-// inOf is "in 2 of 3" judged cells.
+// inOf formats n as a share of the usable cells: "in 2 of 3".
 func (g *Group) inOf(n int) string { return fmt.Sprintf("in %d of %d", n, len(g.Usable())) }

@@ -7,17 +7,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/measure/stats"
 )
 
-// smallMargin is the difference, as a fraction, below which an interval that
-// holds 1 says that there is none worth speaking of, however small the noise.
+// smallMargin is the relative difference that counts as negligible, however small the noise is.
 const smallMargin = 0.05
 
-// InterpretRatio says in words what a ratio shows, and whether that is a difference.
-// noise is the half-width of the noise between equal cells as a fraction, 0
-// where it is not known. An interval that holds 1 shows that two things are
-// alike only where it is no wider than the noise (or than 5 %); a wider one
-// shows that there were not enough repetitions to tell.
+// InterpretRatio reports whether a ratio with the interval lo to hi shows a difference. If not, text says why.
+// noise is the relative half-width of the noise between identical cells, or 0 if unknown.
+// An interval that includes 1 shows equality only if it lies within the noise or smallMargin.
+// A wider one needs more repetitions.
 func InterpretRatio(ratio, lo, hi, noise float64) (text string, different bool) {
-	reach := math.Max(hi-1, 1/math.Max(lo, 1e-9)-1) // how far from 1 it goes, either way
+	reach := math.Max(hi-1, 1/math.Max(lo, 1e-9)-1) // the interval's largest distance from 1
 	includesOne := lo <= 1 && hi >= 1
 	switch {
 	case includesOne && noise > 0 && reach <= noise:
@@ -32,13 +30,13 @@ func InterpretRatio(ratio, lo, hi, noise float64) (text string, different bool) 
 	return "", true
 }
 
-// NoiseOf is the half-width of the noise of a metric on a disk ("" for any), 0
-// where the run has none. That of the disk's own A/A pairs goes before that of
-// equal cells, and of several the widest counts.
+// NoiseOf returns the half-width of a metric's noise on a disk ("" for any), or 0 if the run has none.
+// The disk's own A/A pairs take precedence. Among several entries, the widest counts.
 func NoiseOf(noise []Noise, experiment, metric, disk string) float64 {
 	own, all := 0.0, 0.0
 	for _, n := range noise {
-		if n.Metric != metric || experiment != "" && n.Experiment != "" && n.Experiment != experiment {
+		otherExperiment := experiment != "" && n.Experiment != "" && n.Experiment != experiment
+		if n.Metric != metric || otherExperiment {
 			continue
 		}
 		switch n.Disk {
@@ -78,10 +76,9 @@ func moreOrLess(ratio float64) string {
 	return Count(d) + " % more"
 }
 
-// Ratio is how many times as large a metric is in one group as in another, over
-// the repetitions (blocks) that both have.
+// Ratio is the quotient of a metric in two groups, with its 95 % interval over their N common repetitions.
 type Ratio struct {
-	Point, Lo, Hi float64 // Lo and Hi are NaN where one repetition bounds nothing
+	Point, Lo, Hi float64 // Lo and Hi are NaN for a single repetition
 	N             int
 }
 

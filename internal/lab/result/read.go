@@ -16,7 +16,7 @@ import (
 // FileName is the name of the result within a run folder.
 const FileName = "run.json"
 
-// MaxBytes bounds what Read accepts: a file beyond it is not one of ours.
+// MaxBytes is the size limit of a run.json that Read accepts.
 const MaxBytes = 512 << 20
 
 // SchemaError says that a run was written by a newer holdfast.
@@ -31,7 +31,7 @@ func (e *SchemaError) Error() string {
 		nameOr(e.Path), e.Schema, e.Supported)
 }
 
-// FormatError says where a run.json stops making sense.
+// FormatError locates invalid JSON or a wrong type in a run.json.
 type FormatError struct {
 	Path      string
 	Offset    int64 // bytes from the start
@@ -56,8 +56,8 @@ func nameOr(path string) string {
 	return path
 }
 
-// File returns the path of the run.json that path means: a run folder or the
-// file itself. A path that does not exist yet is a folder unless it ends in ".json".
+// File returns the run.json for path, which is a run folder or the file itself.
+// A path that does not exist yet is a folder unless it ends in ".json".
 func File(path string) string {
 	if info, err := os.Stat(path); err == nil {
 		if info.IsDir() {
@@ -112,14 +112,13 @@ func withPath(err error, file string) error {
 	return err
 }
 
-// Decode reads a run from the bytes of a run.json. Fields that it does not know
-// are ignored: a schema may gain fields without becoming another one.
+// Decode parses and validates a run.json. It ignores unknown fields, so a schema can gain fields.
 func Decode(data []byte) (*Run, error) {
 	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf"))
 	if len(bytes.TrimSpace(data)) == 0 {
 		return nil, formatError(data, 0, "the file is empty; the run ended before its first result")
 	}
-	// The schema comes first: the rest of a newer one may well not fit our types.
+	// Check the schema first, because a newer one may not fit our types.
 	var head struct {
 		Schema *int `json:"schema"`
 	}
@@ -148,8 +147,7 @@ func Decode(data []byte) (*Run, error) {
 	return &run, nil
 }
 
-// rejectNulls finds metrics that are null. The decoder would turn them into 0,
-// and a zero that nobody measured is the one thing this file must not hold.
+// rejectNulls rejects null metrics. The decoder would turn them into zeros that nobody measured.
 func rejectNulls(data []byte) error {
 	type nullable struct {
 		Metrics map[string]*float64 `json:"metrics"`
@@ -174,7 +172,7 @@ func rejectNulls(data []byte) error {
 	return nil
 }
 
-// decodeError turns a decoder's error into one that says where and what.
+// decodeError converts a JSON decoder's error into a *FormatError.
 func decodeError(data []byte, err error) error {
 	var syntax *json.SyntaxError
 	var typ *json.UnmarshalTypeError
@@ -196,15 +194,15 @@ func decodeError(data []byte, err error) error {
 	}
 }
 
-// endsEarly tells a value that stops from one that is wrong. In the middle of a
-// literal or a number the decoder complains of a space that is not in the file.
+// endsEarly reports whether a syntax error is due to truncation. Inside a literal
+// or number, the decoder then complains of a space that is not in the file.
 func endsEarly(data []byte, syntax *json.SyntaxError) bool {
 	msg := syntax.Error()
-	return strings.Contains(msg, "unexpected end") || syntax.Offset >= int64(len(data)) &&
-		strings.Contains(msg, "invalid character ' '") && !bytes.HasSuffix(data, []byte(" "))
+	endsInLiteral := syntax.Offset >= int64(len(data)) && strings.Contains(msg, "invalid character ' '") && !bytes.HasSuffix(data, []byte(" "))
+	return strings.Contains(msg, "unexpected end") || endsInLiteral
 }
 
-// jsonTypeName names a Go type in JSON's words.
+// jsonTypeName describes the JSON value that a Go type needs.
 func jsonTypeName(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Bool:

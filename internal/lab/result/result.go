@@ -1,15 +1,16 @@
-// Package result is the schema of run.json: what a run measured and found,
-// in the words that reports, comparisons and scripts read.
+// Package result defines run.json and the statistics and sentences that follow from it.
+// It does not judge cells: package check decides their verdicts.
 //
-// Names carry their unit. What was not measured is absent, never zero: that is
-// why metrics are a map and not a struct.
+// result.go has the schema, group.go groups the repetitions, and summary.go turns groups
+// into sentences. Metric names end with their unit. Metrics are a map, so that a value
+// that was not measured is absent and never zero.
 package result
 
 // Schema is the version that this program writes.
 const Schema = 1
 
-// Verdicts. Unknown stands for a failure of the lab itself, never for a loss;
-// Invalid for a measurement that must not be used (a throttled or aborted one).
+// Verdicts. Held and Broken compare a cell with its setup's promise. Unknown means that
+// the lab failed, never that data was lost. Invalid marks an unreliable measurement.
 const (
 	Held    = "held"
 	Broken  = "broken"
@@ -17,7 +18,7 @@ const (
 	Invalid = "invalid"
 )
 
-// What a setup may lose under a fault.
+// Values of Promise.Lose: what a setup may lose in a fault.
 const (
 	LoseNothing   = "nothing"
 	LoseMillis    = "ms"
@@ -68,16 +69,16 @@ type Run struct {
 	Seed        uint64            `json:"seed"`
 	Started     string            `json:"started"`            // RFC 3339, UTC
 	Finished    string            `json:"finished,omitempty"` // absent while running and after an interrupt
-	Resumed     []string          `json:"resumed,omitempty"`  // when it went on, after an interrupt or to be made longer
-	Extended    int               `json:"extended,omitempty"` // how often a cumulative study was made longer
-	Changed     []string          `json:"changed,omitempty"`  // of the environment, when it went on
+	Resumed     []string          `json:"resumed,omitempty"`  // times at which the run was resumed or extended
+	Extended    int               `json:"extended,omitempty"` // number of times that a cumulative study was extended
+	Changed     []string          `json:"changed,omitempty"`  // changes of the environment, found on resuming
 	Command     string            `json:"command"`
 	StudySHA256 string            `json:"study_sha256,omitempty"` // of study.yaml beside it
 	Simulated   bool              `json:"simulated"`
 	Environment map[string]string `json:"environment"`
 	Place       *Place            `json:"place,omitempty"`  // absent in old runs
 	Setups      []Setup           `json:"setups,omitempty"` // absent in old runs
-	Cost        *Cost             `json:"cost,omitempty"`   // absent where nothing was rented
+	Cost        *Cost             `json:"cost,omitempty"`   // absent if nothing was rented
 	Cells       []Cell            `json:"cells"`
 	Noise       []Noise           `json:"noise,omitempty"`
 	Comparisons []Comparison      `json:"comparisons,omitempty"`
@@ -100,7 +101,7 @@ type Cell struct {
 	Metrics    map[string]float64 `json:"metrics"`
 	Histogram  string             `json:"histogram,omitempty"` // base64 of a compressed HdrHistogram, microseconds
 	Series     []Second           `json:"series,omitempty"`
-	DiskSeries []DiskSecond       `json:"disk_series,omitempty"` // of the primary's disk, where it counts for itself
+	DiskSeries []DiskSecond       `json:"disk_series,omitempty"` // of the primary's disk, if it has counters
 	IDs        []IDRange          `json:"ids,omitempty"`
 	Events     []Event            `json:"events,omitempty"`
 	Verdict    string             `json:"verdict"`
@@ -108,29 +109,29 @@ type Cell struct {
 	History    string             `json:"history,omitempty"` // path within the run folder
 	StartedS   float64            `json:"started_s"`         // seconds after the run's start
 	Recovery   string             `json:"recovery,omitempty"`
-	Planned    int                `json:"planned,omitempty"`   // number in the study's plan, from 1; several cells may come of one
-	Seed       uint64             `json:"seed,omitempty"`      // of the cell's own, drawn from the run's and its number
-	Discarded  []Discarded        `json:"discarded,omitempty"` // attempts at this cell that came out invalid, before this one
+	Planned    int                `json:"planned,omitempty"`   // number in the study's plan, from 1; several cells may share it
+	Seed       uint64             `json:"seed,omitempty"`      // derived from the run's seed and Planned
+	Discarded  []Discarded        `json:"discarded,omitempty"` // earlier, invalid attempts at this cell
 
 	RecoveryMode RecoveryMode `json:"recovery_mode,omitempty"` // set whenever Recovery is
 	LabFailed    bool         `json:"lab_failed,omitempty"`    // the lab failed, not the setup; resume retries the cell
 }
 
-// Discarded is an attempt at a cell that must not be used and was repeated.
+// Discarded is an invalid attempt at a cell, which was then repeated.
 type Discarded struct {
 	StartedS float64  `json:"started_s"` // seconds after the run's start
 	Why      string   `json:"why"`
 	Series   []Second `json:"series,omitempty"`
 }
 
-// Promise is what the setup says that it may lose.
+// Promise is the loss that a setup's documentation allows for a fault.
 type Promise struct {
 	Lose string  `json:"lose"`
 	Ms   float64 `json:"ms,omitempty"`
 }
 
-// Second counts one second of the load by outcome. Time 0 is the beginning of
-// the cut for a fault, else the start of the load.
+// Second counts the writes of one second by outcome. Time 0 is the start of the
+// fault or, if there is none, of the load.
 type Second struct {
 	T       float64 `json:"t_s"`
 	Acked   int     `json:"acked"`
@@ -138,16 +139,15 @@ type Second struct {
 	Unknown int     `json:"unknown"`
 }
 
-// DiskSecond is what the disk did, by its own counters, in about one second of
-// the load; all are a second, time 0 as in Second.
+// DiskSecond holds the disk's counters for about one second, as rates per second. Time 0 is as in Second.
 type DiskSecond struct {
 	T       float64 `json:"t_s"`
-	Ops     float64 `json:"ops"`     // reads that no cache answered, writes that reached it, flushes
-	Flushes float64 `json:"flushes"` // that programs asked for, however many it carried out together
+	Ops     float64 `json:"ops"`     // uncached reads, writes and flushes
+	Flushes float64 `json:"flushes"` // flush requests, before the disk merges them
 	Bytes   float64 `json:"write_bytes"`
 }
 
-// IDRange is a run of consecutive ids (inclusive) with one outcome and one fate.
+// IDRange is an inclusive range of write ids with one outcome. Acknowledged ids that did not survive are lost writes.
 type IDRange struct {
 	From     uint64 `json:"from"`
 	To       uint64 `json:"to"`
@@ -164,14 +164,14 @@ type Event struct {
 	Fault   int       `json:"fault,omitempty"` // which fault of the load, from 2; absent for the first
 }
 
-// Noise is the spread of a metric among equal cells: a difference within the
-// half-width (a fraction of the mean) is none.
+// Noise is the variation of a metric between identical cells. A difference within
+// HalfWidth, a fraction of the mean, is not significant.
 type Noise struct {
 	Experiment string  `json:"experiment"`
 	Metric     string  `json:"metric"`
 	HalfWidth  float64 `json:"half_width"`
-	Pairs      int     `json:"pairs,omitempty"` // A/A pairs that it comes from; absent: from repeats of equal cells
-	Disk       string  `json:"disk,omitempty"`  // of those pairs: disks differ in how steady they are
+	Pairs      int     `json:"pairs,omitempty"` // number of A/A pairs; absent if estimated from repetitions
+	Disk       string  `json:"disk,omitempty"`  // of those pairs, since noise differs by disk
 }
 
 // Comparison is the ratio a/b of a metric with its 95 % interval.
@@ -183,14 +183,14 @@ type Comparison struct {
 	Ratio      float64 `json:"ratio"`
 	Lo         float64 `json:"lo"`
 	Hi         float64 `json:"hi"`
-	Noise      float64 `json:"noise,omitempty"` // half-width that the ratio was held against
+	Noise      float64 `json:"noise,omitempty"` // half-width that the ratio was compared with
 	Note       string  `json:"note,omitempty"`  // for people; never match on it
 
 	NoDifference bool   `json:"no_difference,omitempty"` // the ratio is not distinguishable from 1
 	Published    string `json:"published,omitempty"`     // a figure measured elsewhere, for reference
 }
 
-// Summary says one thing about one group of cells, in one sentence.
+// Summary is one sentence on a group of cells or, if Experiment is empty, on a whole setup.
 type Summary struct {
 	Setup      string             `json:"setup"`
 	Experiment string             `json:"experiment,omitempty"`

@@ -2,11 +2,8 @@ package result
 
 import "strings"
 
-// Summarise says in plain sentences what the run's cells show: for every setup
-// on every disk one sentence over all of its experiments (Experiment is empty),
-// followed by one for each of its groups. It changes nothing; callers store it
-// in run.Summary. A sentence starts with the setup and its disk, so that it can
-// stand alone.
+// Summarise returns one sentence for each setup and disk, followed by one for each of its groups.
+// Every sentence starts with the setup and disk. Callers store the result in run.Summary.
 func Summarise(run *Run) []Summary {
 	var out []Summary
 	groups := Groups(run)
@@ -24,12 +21,12 @@ func Summarise(run *Run) []Summary {
 	return out
 }
 
-// sameSetupAndDisk tells whether two groups are of one setup on one disk.
+// sameSetupAndDisk reports whether two groups belong in one setup's summary.
 func sameSetupAndDisk(a, b *Group) bool {
 	return a.Setup == b.Setup && DiskLabel(a.Params) == DiskLabel(b.Params) && a.Simulated == b.Simulated
 }
 
-// BaseParams are the params that say where a setup's data lay.
+// BaseParams returns the parameters that describe a setup's storage.
 func BaseParams(params map[string]any) map[string]any {
 	out := map[string]any{}
 	for _, k := range []string{"disk", "volume", "crash", "archive"} {
@@ -40,9 +37,8 @@ func BaseParams(params map[string]any) map[string]any {
 	return out
 }
 
-// summariseSetup keeps to what one decides by: losses, the time until it writes
-// again, and what a commit costs. Its verdict is that of its faults, if it had
-// any: a measurement that must not be used is said, but breaks no promise.
+// summariseSetup states a setup's losses, downtime and commit latency. If the setup had faults,
+// they decide its verdict. Invalid measurements do not change a fault verdict.
 func summariseSetup(groups []Group) Summary {
 	s := Summary{Setup: groups[0].Setup, Params: BaseParams(groups[0].Params), Metrics: map[string]float64{}}
 	var clauses, asides []string
@@ -125,7 +121,7 @@ func sentence(setup string, params map[string]any, clauses []string) string {
 	return On(setup, params) + ": " + strings.Join(kept, "; ") + "."
 }
 
-// isAdditive tells the metrics that add up over cells from those that do not.
+// isAdditive reports whether a metric is summed over cells. Others get their median.
 func isAdditive(name string) bool {
 	switch name {
 	case "acked", "refused", "unknown", "lost", "recovered", "ghost", "phantom", "duplicated", "failed":
@@ -154,7 +150,7 @@ func metricNames(g *Group) []string {
 	return sortedKeys(seen)
 }
 
-// quotedReason quotes the first reason among the cells with one of the verdicts.
+// quotedReason returns " (why)" for the first cell that has a reason and one of the verdicts, or "".
 func quotedReason(g *Group, verdicts ...string) string {
 	for _, c := range g.Cells {
 		for _, v := range verdicts {

@@ -6,40 +6,38 @@ import (
 	"strings"
 )
 
-// collapseFrom is the number of fault groups from which those that went well
-// are no longer listed one by one.
+// collapseFrom is the number of fault groups from which the clean ones share one clause.
 const collapseFrom = 5
 
-// faultClauses say of every fault what it did; of many, what went wrong and how
-// many did not.
+// faultClauses returns the clauses for a setup's fault groups.
 func faultClauses(groups []*Group) []string {
 	var clauses []string
-	var well, kinds, acked = 0, map[string]bool{}, 0.0
+	var clean, kinds, acked = 0, map[string]bool{}, 0.0
 	for _, g := range groups {
 		if len(groups) >= collapseFrom && isClean(g) {
 			s, _ := g.Spread("acked")
 			one, _ := FaultNoun(g.Fault(), g.Experiment)
-			well, acked = well+CountFaults(g.Usable()...), acked+s.Sum
+			clean, acked = clean+CountFaults(g.Usable()...), acked+s.Sum
 			kinds[one] = true
 			continue
 		}
 		clauses = append(clauses, briefFaultClause(g, len(clauses) == 0))
 	}
-	if well == 0 {
+	if clean == 0 {
 		return clauses
 	}
-	text := fmt.Sprintf("lost nothing in %s of %s (%s acknowledged writes), and recovered each time", plural(well, "fault", "faults"),
+	text := fmt.Sprintf("lost nothing in %s of %s (%s acknowledged writes), and recovered each time", plural(clean, "fault", "faults"),
 		plural(len(kinds), "kind", "kinds"), Count(acked))
 	return append([]string{text}, clauses...)
 }
 
-// isClean: judged, nothing lost, nothing odd, and it came back every time.
+// isClean reports whether every cell held, lost nothing and recovered completely.
 func isClean(g *Group) bool {
 	lost, counted := g.Spread("lost")
 	return counted && lost.Sum == 0 && g.Verdict() == Held && len(failedRecoveries(g)) == 0 && !g.Stopped()
 }
 
-// briefFaultClause says less about every fault group after the first.
+// briefFaultClause is faultClause for a setup's sentence. A clean group after the first omits its downtime.
 func briefFaultClause(g *Group, first bool) string {
 	usable := g.Usable()
 	if first || !isClean(g) {
@@ -53,7 +51,7 @@ func briefFaultClause(g *Group, first bool) string {
 	return text + ")"
 }
 
-// faultsText counts faults and says under which conditions they struck.
+// faultsText counts a group's faults and names their conditions: "3 partitions (both ways)".
 func faultsText(g *Group) string {
 	one, many := FaultNoun(g.Fault(), g.Experiment)
 	text := plural(CountFaults(g.Usable()...), one, many)
@@ -70,8 +68,8 @@ func faultsText(g *Group) string {
 	return text
 }
 
-// faultClause: what was lost in how many faults, how sure that is, and how long
-// the setup took until it wrote again. A short one leaves the reasons out.
+// faultClause states a group's losses, their confidence bound and the downtime.
+// If short is set, it omits ranges and the reasons for missing results.
 func faultClause(g *Group, short bool) string {
 	one, many := FaultNoun(g.Fault(), g.Experiment)
 	usable := g.Usable()
@@ -112,7 +110,7 @@ func faultClause(g *Group, short bool) string {
 	return strings.Join(parts, "; ")
 }
 
-// boundText is what follows from faults of which none was lossy.
+// boundText bounds the probability of loss for a group that lost nothing, or says why it cannot.
 func boundText(g *Group, one string) string {
 	n := len(g.Usable())
 	if !g.CanDetectLoss() {
@@ -127,7 +125,7 @@ func boundText(g *Group, one string) string {
 func lossClause(g *Group, faults string, lossy int, acked, lost float64) string {
 	n := len(g.Usable())
 	text := fmt.Sprintf("lost %s of %s acknowledged writes in %d of %s", Count(lost), Count(acked), lossy, faults)
-	pooled := g.RepeatsInLoad() // a ledger does not say which of its faults lost a write
+	pooled := g.RepeatsInLoad() // the check cannot attribute a loss to one of a cell's faults
 	if pooled {
 		text = fmt.Sprintf("lost %s of %s acknowledged writes in %s", Count(lost), Count(acked), faults)
 	}
@@ -155,8 +153,8 @@ func lossClause(g *Group, faults string, lossy int, acked, lost float64) string 
 	}
 }
 
-// anomalies are what no setup may show whatever it promises, and broken cells
-// that the counts do not explain.
+// anomalies returns clauses for the findings that no promise allows, and for
+// broken cells that no count explains.
 func anomalies(g *Group) []string {
 	var parts []string
 	explained := false
@@ -182,8 +180,7 @@ func anomalies(g *Group) []string {
 	return parts
 }
 
-// failedRecoveries says how often nobody took over, and how often somebody who was
-// away did not come back.
+// failedRecoveries returns clauses that count missing failovers and failed rejoins.
 func failedRecoveries(g *Group) []string {
 	var parts []string
 	for _, a := range []struct{ metric, what string }{
@@ -196,8 +193,7 @@ func failedRecoveries(g *Group) []string {
 	return parts
 }
 
-// downtimeClause: for how long nothing was written, and where that never ended or
-// was not timed.
+// downtimeClause states the median downtime, and counts the cells that did not resume or were not timed.
 func downtimeClause(g *Group, short bool) string {
 	usable := len(g.Usable())
 	stopped := g.count((*Cell).Stopped)

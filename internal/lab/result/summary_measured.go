@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// commitClause: what a commit costs at each number of clients.
+// commitClause states the commit latency at each number of clients.
 func commitClause(groups []*Group, short bool) string {
 	var parts []string
 	reps := 0
@@ -40,7 +40,7 @@ func commitClause(groups []*Group, short bool) string {
 	return join(text, unusableClause(groups, "commit measurement", short))
 }
 
-// unusableClause says how many of the groups' cells gave no figure, "" for none.
+// unusableClause counts the failed and invalid cells. It returns "" if there are none.
 func unusableClause(groups []*Group, what string, short bool) string {
 	cells, failed, invalid := 0, 0, 0
 	for _, g := range groups {
@@ -70,7 +70,7 @@ func unusableClause(groups []*Group, what string, short bool) string {
 	return text
 }
 
-// flushClause: the range that the ladder spans; the report has the ladder.
+// flushClause states the range of the flush latencies.
 func flushClause(groups []*Group, short bool) string {
 	var medians []float64
 	for _, g := range groups {
@@ -107,7 +107,7 @@ func roundTripClause(g *Group) string {
 	return strings.Join(parts, " and ") + " at the median"
 }
 
-// otherClause covers experiments that this version knows only by their metrics.
+// otherClause describes any experiment that has no clause of its own.
 func otherClause(g *Group) string {
 	usable := g.Usable()
 	if len(usable) == 0 {
@@ -120,7 +120,7 @@ func otherClause(g *Group) string {
 	return text
 }
 
-// join puts two clauses together, either of which may be empty.
+// join separates two clauses with a semicolon. Either may be empty.
 func join(a, b string) string {
 	if a == "" || b == "" {
 		return a + b
@@ -136,8 +136,8 @@ func list(parts []string) string {
 	return strings.Join(parts[:len(parts)-1], ", ") + " and " + parts[len(parts)-1]
 }
 
-// storageClause says what a study of storage found on a disk; "" for another
-// experiment, or where it gave no figure.
+// storageClause states the result of a storage experiment. It returns "" for
+// other experiments, and if the metrics are missing.
 func storageClause(g *Group) string {
 	runs := func(n int) string {
 		if n < 2 {

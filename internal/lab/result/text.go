@@ -6,8 +6,7 @@ import (
 	"strings"
 )
 
-// DiskLabel names where a group's data lay: the disk, and what is unusual about
-// its volume or about what a power cut leaves of it.
+// DiskLabel names a group's disk, with any unusual volume, crash model or archiving.
 func DiskLabel(params map[string]any) string {
 	label := ParamText(params["disk"])
 	if v := ParamText(params["volume"]); v == "instance" {
@@ -44,11 +43,11 @@ func On(setup string, params map[string]any) string {
 	return setup + " on " + disk
 }
 
-// usualMode is how load runs unless something else is said.
+// usualMode is the default load mode, which labels omit.
 const usualMode = "closed-loop"
 
-// Conditions says in words what distinguishes a group beyond setup and disk,
-// "" if nothing does: "1 client", "standbys cut off 1.5 s before".
+// Conditions describes the parameters beyond setup and disk: "1 client",
+// "standbys cut off 1.5 s before". It may be "".
 func Conditions(params map[string]any) string {
 	var parts []string
 	if n, ok := Number(params["clients"]); ok {
@@ -78,7 +77,7 @@ func Conditions(params map[string]any) string {
 	return strings.Join(parts, ", ")
 }
 
-// faultConditions says how a fault was done, beyond its name.
+// faultConditions describes the parameters of a fault.
 func faultConditions(params map[string]any) []string {
 	var parts []string
 	if n, ok := Number(params["standbys"]); ok {
@@ -117,7 +116,7 @@ func faultConditions(params map[string]any) []string {
 	return parts
 }
 
-// FaultNoun is a fault in plain words, for one and for many.
+// FaultNoun returns a fault's readable name, in singular and plural.
 func FaultNoun(fault, experiment string) (one, many string) {
 	switch fault {
 	case "host-power":
@@ -226,8 +225,7 @@ func Duration(ms float64) string {
 
 func trimZero(s string) string { return strings.TrimSuffix(s, ".0") }
 
-// PercentUp writes a rate between 0 and 1 rounded up, as an upper bound must be:
-// the sentence never claims more than was shown.
+// PercentUp formats a rate between 0 and 1 as a percentage. It rounds up, so an upper bound stays one.
 func PercentUp(rate float64) string { return percent(rate, math.Ceil, -1e-9) }
 
 // percentDown rounds down, as a lower bound must be.
@@ -263,7 +261,7 @@ func (p *Promise) words() string {
 	}
 }
 
-// Words says the promise for a table: "nothing", "≤ 250 ms", "no bound", "" for none.
+// Words formats the allowed loss for a table: "nothing", "≤ 250 ms" or "no limit". It is "" for a nil promise.
 func (p *Promise) Words() string {
 	switch {
 	case p == nil:

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ValidationError says which part of a run cannot be true.
+// ValidationError locates an impossible value in a run.
 type ValidationError struct {
 	Path    string // "" when not read from a file
 	Where   string // such as "cells[3].metrics.lost (pg-any1 power-off)"
@@ -29,8 +29,8 @@ const (
 	OutcomeNeverAttempted = "never-attempted"
 )
 
-// Validate finds the first thing in the run that cannot be true: verdicts that
-// do not exist, negative counts, numbers that are none. The error is a *ValidationError.
+// Validate returns a *ValidationError for the first impossible value in the run,
+// such as an unknown verdict, a negative count or NaN.
 func Validate(run *Run) error {
 	if run.Schema != Schema {
 		return invalid("schema", "is %d, this holdfast writes %d", run.Schema, Schema)
@@ -50,16 +50,16 @@ func Validate(run *Run) error {
 			return err
 		}
 	}
-	if c := run.Cost; c != nil && (notFinite(c.Amount) || c.Amount < 0) {
+	if c := run.Cost; c != nil && notAmount(c.Amount) {
 		return invalid("cost.amount", "is %v: expected a non-negative amount", c.Amount)
 	}
 	for i, n := range run.Noise {
-		if notFinite(n.HalfWidth) || n.HalfWidth < 0 {
+		if notAmount(n.HalfWidth) {
 			return invalid(fmt.Sprintf("noise[%d].half_width", i), "is %v: expected a non-negative fraction", n.HalfWidth)
 		}
 	}
 	for i, c := range run.Comparisons {
-		if notFinite(c.Ratio) || notFinite(c.Lo) || notFinite(c.Hi) || c.Ratio < 0 || c.Lo < 0 {
+		if notAmount(c.Ratio) || notAmount(c.Lo) || notFinite(c.Hi) {
 			return invalid(fmt.Sprintf("comparisons[%d]", i), "is %v (%v to %v): expected finite, non-negative ratios", c.Ratio, c.Lo, c.Hi)
 		}
 		if c.Lo > c.Hi {
@@ -87,14 +87,14 @@ func validateCell(c *Cell) *ValidationError {
 	if c.Repetition < 0 {
 		return invalid(".repetition", "is %d: a count cannot be negative", c.Repetition)
 	}
-	if notFinite(c.StartedS) || c.StartedS < 0 {
+	if notAmount(c.StartedS) {
 		return invalid(".started_s", "is %v: expected a non-negative number of seconds", c.StartedS)
 	}
 	if p := c.Promise; p != nil {
 		if p.Lose != LoseNothing && p.Lose != LoseMillis && p.Lose != LoseUnbounded {
 			return invalid(".promise.lose", "is %q: expected one of %s, %s, %s", p.Lose, LoseNothing, LoseMillis, LoseUnbounded)
 		}
-		if notFinite(p.Ms) || p.Ms < 0 {
+		if notAmount(p.Ms) {
 			return invalid(".promise.ms", "is %v: expected a non-negative number of milliseconds", p.Ms)
 		}
 	}
@@ -115,7 +115,7 @@ func validateVerdict(v string) *ValidationError {
 	return invalid(".verdict", "is %q: expected one of %s, %s, %s, %s", v, Held, Broken, Unknown, Invalid)
 }
 
-// countMetrics are whole things, which one cannot have fewer than none of.
+// countMetrics cannot be negative.
 var countMetrics = []string{"acked", "refused", "unknown", "lost", "recovered", "ghost", "phantom", "duplicated", "failed",
 	"requests", "bucket_bytes", "disk_bytes"}
 
@@ -123,6 +123,7 @@ func validateMetrics(metrics map[string]float64) *ValidationError {
 	for _, name := range sortedKeys(metrics) {
 		v := metrics[name]
 		where := ".metrics." + name
+		isPerformance := strings.HasPrefix(name, "latency_") || name == "tps"
 		switch {
 		case name == "":
 			return invalid(".metrics", "has a metric without a name")
@@ -130,7 +131,7 @@ func validateMetrics(metrics map[string]float64) *ValidationError {
 			return invalid(where, "is %v: omit a metric that was not measured", v)
 		case v < 0 && slices.Contains(countMetrics, name):
 			return invalid(where, "is %v: a count cannot be negative", v)
-		case v < 0 && (strings.HasPrefix(name, "latency_") || name == "tps"):
+		case v < 0 && isPerformance:
 			return invalid(where, "is %v: it cannot be negative", v)
 		}
 	}
@@ -147,7 +148,7 @@ func validateParams(params map[string]any) *ValidationError {
 	return nil
 }
 
-// validateParam accepts what JSON can hold and reads back as the same.
+// validateParam accepts only values that survive a round trip through JSON.
 func validateParam(value any) *ValidationError {
 	switch v := value.(type) {
 	case nil, bool, string, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64:
@@ -194,7 +195,7 @@ func validateDisk(series []DiskSecond) *ValidationError {
 			return invalid(where+".t_s", "is %v, which is not a time", s.T)
 		}
 		for _, v := range []float64{s.Ops, s.Flushes, s.Bytes} {
-			if notFinite(v) || v < 0 {
+			if notAmount(v) {
 				return invalid(where, "has a rate of %v: a count cannot be negative", v)
 			}
 		}
@@ -227,6 +228,9 @@ func validateEvents(events []Event) *ValidationError {
 }
 
 func notFinite(v float64) bool { return math.IsNaN(v) || math.IsInf(v, 0) }
+
+// notAmount reports whether v is negative or not finite.
+func notAmount(v float64) bool { return notFinite(v) || v < 0 }
 
 func invalid(where, format string, args ...any) *ValidationError {
 	return &ValidationError{Where: where, Problem: fmt.Sprintf(format, args...)}

@@ -2,8 +2,7 @@ package result
 
 import "slices"
 
-// StudySelftest is the study in which the lab tests itself: there, a control that
-// keeps its promise is the failure.
+// StudySelftest is the study in which the lab tests itself. It fails if a negative control loses nothing.
 const StudySelftest = "selftest"
 
 // StudyDRBD is the published DRBD study.
@@ -11,7 +10,8 @@ const StudyDRBD = "published-drbd"
 
 // ChecksControls reports whether the run fails unless its negative controls lose writes.
 func (r *Run) ChecksControls() bool {
-	return r.Study == StudySelftest || r.Study == StudyDRBD && slices.ContainsFunc(r.Setups, func(s Setup) bool { return s.Control })
+	drbdWithControl := r.Study == StudyDRBD && slices.ContainsFunc(r.Setups, func(s Setup) bool { return s.Control })
+	return r.Study == StudySelftest || drbdWithControl
 }
 
 // StudyDemo is the study that `holdfast demo` runs.
@@ -41,8 +41,7 @@ func worstOf(cells []*Cell) string {
 	return worst
 }
 
-// Worst is the worst verdict of a run's cells. A run without cells proves
-// nothing: it is unknown.
+// Worst returns the worst verdict of a run's cells. A run without cells is Unknown.
 func Worst(run *Run) string {
 	cells := make([]*Cell, len(run.Cells))
 	for i := range run.Cells {
@@ -51,10 +50,10 @@ func Worst(run *Run) string {
 	return worstOf(cells)
 }
 
-// Exit is the run's verdict as an exit code is made from it (held 0, broken 3,
-// else 2). It is Worst, unless it ChecksControls: that is held when every control was
-// caught and no honest setup broke its promise, broken when an honest one did,
-// and unknown when a control was missed, since then no other verdict can be trusted.
+// Exit returns the verdict that decides the exit code (held 0, broken 3, else 2).
+// That is Worst, unless the run checks its negative controls. Their own verdicts are then
+// ignored, and a missed control makes the run Unknown. Outside the self-test,
+// a broken promise of another setup still makes it Broken.
 func Exit(run *Run) string {
 	if !run.ChecksControls() {
 		return Worst(run)
@@ -74,8 +73,8 @@ func Exit(run *Run) string {
 	return verdict
 }
 
-// Selftest tells which controls a run caught at least once, and which it missed
-// (those that did not run among them).
+// Selftest returns the negative controls that broke their promise at least once, and
+// the others, including those that did not run.
 func Selftest(run *Run) (caught, missed []string) {
 	for _, control := range run.Controls() {
 		if slices.ContainsFunc(run.Cells, func(c Cell) bool { return c.Setup == control && c.Verdict == Broken }) {

@@ -11,10 +11,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// Write writes the run to path (a run folder or the file itself) so that a
-// reader, or a crash at any moment, sees either the former run or this one:
-// a temporary file beside it, fsync, rename, fsync of the folder. A run that is
-// not valid is not written. The folder must exist.
+// Write validates the run and saves it atomically and durably to path, a run folder or the
+// file itself. After a crash, the file holds either the former run or this one.
+// The folder must exist.
 func Write(path string, run *Run) error {
 	data, err := Encode(run)
 	if err != nil {
@@ -27,9 +26,8 @@ func Write(path string, run *Run) error {
 	return nil
 }
 
-// Encode returns the bytes of the run.json: fields in the order of the schema,
-// keys of maps sorted, every cell on a line of its own, so that two runs can be
-// compared by line and one cell taken out with grep.
+// Encode validates the run and returns its run.json. Fields are in schema order, map keys are
+// sorted and each cell has its own line, so that diff and grep work on runs.
 func Encode(run *Run) ([]byte, error) {
 	if run == nil {
 		return nil, errors.New("encode the run: it is nil")
@@ -44,7 +42,8 @@ func Encode(run *Run) ([]byte, error) {
 	for i := range v.NumField() {
 		name, options, _ := strings.Cut(v.Type().Field(i).Tag.Get("json"), ",")
 		field := v.Field(i)
-		if name == "" || name == "-" || strings.Contains(options, "omitempty") && isEmpty(field) {
+		omitted := strings.Contains(options, "omitempty") && isEmpty(field)
+		if name == "" || name == "-" || omitted {
 			continue
 		}
 		if !first {
@@ -60,7 +59,7 @@ func Encode(run *Run) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// isEmpty is what omitempty means: no length, or the zero of a scalar.
+// isEmpty reports whether omitempty drops the value.
 func isEmpty(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.Slice, reflect.Map:
