@@ -267,31 +267,3 @@ func (h *headline) archivingCostSentence(run *result.Run) string {
 	}
 	return ""
 }
-
-// inArchiveTables reports whether a setup on a disk has a row in them.
-func (p *page) inArchiveTables(id string) bool {
-	return slices.ContainsFunc(p.Archive, func(t archiveTable) bool {
-		return slices.ContainsFunc(t.Rows, func(r archiveRow) bool { return r.id == id })
-	})
-}
-
-func (t *text) archive(p *page) {
-	for _, table := range p.Archive {
-		var rows [][]string
-		for _, r := range table.Rows {
-			row := []string{r.Label}
-			if p.Kind == "mixed" {
-				row[0] += tilde(r.Mark)
-			}
-			for _, v := range r.Values {
-				row = append(row, v.Value)
-			}
-			rows = append(rows, row)
-		}
-		t.table(table.Title, append([]string{"setup"}, table.Columns...), rows, 1)
-		if table.Conclusion != "" {
-			t.heading(table.Conclusion)
-		}
-		t.wrapped("- ", "  ", table.Note)
-	}
-}

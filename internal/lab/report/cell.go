@@ -1,10 +1,8 @@
 package report
 
 import (
-	"bufio"
 	"fmt"
 	"html/template"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -109,83 +107,10 @@ func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
 	return p
 }
 
-// HTMLCell writes a page of one cell, found by FindCell's names.
-func HTMLCell(w io.Writer, run *result.Run, name string) error {
-	c, id, err := FindCell(run, name)
-	if err != nil {
-		return err
-	}
-	return render(w, "cell", newCellPage(run, c, id))
-}
-
-// TextCell writes one cell for a terminal.
-func TextCell(w io.Writer, run *result.Run, name string, opt TextOptions) error {
-	c, id, err := FindCell(run, name)
-	if err != nil {
-		return err
-	}
-	t := newText(opt)
-	t.cell(newCellPage(run, c, id))
-	return t.flush(w)
-}
-
-func (t *text) cell(p *cellPage) {
-	t.line(t.bold(plain("holdfast · " + p.Study)))
-	t.wrapped("", "", p.Title+" ("+p.Mark+")")
-	t.wrapped("", "", p.ID)
-	t.line(t.paint(p.badge, p.Symbol+" "+p.Word))
-	if p.Why != "" {
-		t.wrapped("  ", "  ", p.Why)
-	}
-	if p.Promise != "" {
-		t.wrapped("  ", "  ", "allowed loss: "+p.Promise)
-	}
-	if p.Courses != nil {
-		t.heading("Timeline")
-		for _, b := range p.Courses.Rows {
-			t.wrapped("  ", "    ", b.Label+": "+b.Line)
-		}
-	}
-	if p.Fault != nil {
-		t.pairs("Events", eventPairs(p.Fault.Events))
-		if len(p.Fault.Fates) > 0 {
-			t.heading("Writes")
-			t.wrapped("  ", "    ", strings.Join(p.Fault.Fates, " · "))
-		}
-	}
-	t.parts(p.Parts)
-	t.pairs("Figures", p.Metrics)
-	t.pairs("Parameters", p.Params)
-	t.pairs("Versions", p.Versions)
-	t.list("What is simulated", p.SimulatedHow)
-	t.list("Limitations", p.NotProven)
-}
-
 func eventPairs(events []eventLine) []pair {
 	var out []pair
 	for _, e := range events {
 		out = append(out, pair{e.At, e.What})
 	}
 	return out
-}
-
-func (t *text) pairs(title string, pairs []pair) {
-	if len(pairs) == 0 {
-		return
-	}
-	t.heading(title)
-	for _, p := range pairs {
-		t.wrapped("  ", "    ", p.Key+": "+p.Value)
-	}
-}
-
-func (t *text) flush(w io.Writer) error {
-	out := bufio.NewWriter(w)
-	if _, err := out.WriteString(strings.TrimLeft(t.b.String(), "\n")); err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	if err := out.Flush(); err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	return nil
 }

@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"html/template"
 	"math"
 	"strconv"
 	"strings"
@@ -135,3 +136,8 @@ func (p *plot) html(label string) string {
 		`<svg viewBox="0 0 1000 100" width="100%%" height="%s" preserveAspectRatio="none">%s</svg>%s</svg></div>`,
 		esc(label), num(p.height), p.under.String(), num(p.height), p.curves.String(), p.over.String())
 }
+
+// svg marks markup of ours as safe; whatever comes from a run went through esc.
+func svg(s string) template.HTML { return template.HTML(s) }
+
+func esc(s string) string { return template.HTMLEscapeString(s) }

@@ -137,24 +137,3 @@ func diskSource() string {
 	s := sourcesOf(map[string]bool{"N": true})[0]
 	return "Published: " + s.Title + ", with 16 CPUs and 482 GiB of data. Its latency is a median, and ours is a mean."
 }
-
-func (t *text) diskComparisons(comparisons []diskComparison) {
-	for _, c := range comparisons {
-		headers := []string{"", c.Disks[0], c.Disks[1]}
-		if c.Published {
-			headers = append(headers, "published NVMe", "published gp3")
-		}
-		var rows [][]string
-		for _, r := range c.Rows {
-			if r.Part {
-				r.What = "- " + r.What
-			}
-			rows = append(rows, []string{r.What, r.Ours[0], r.Ours[1], r.Published[0], r.Published[1]}[:len(headers)])
-		}
-		t.table(c.Title, headers, rows, 1)
-		t.heading(c.Conclusion)
-	}
-	if slices.ContainsFunc(comparisons, func(c diskComparison) bool { return c.Published }) {
-		t.wrapped("- ", "  ", diskSource())
-	}
-}

@@ -21,27 +21,6 @@ type gridRow struct {
 	Values      []cellValue
 }
 
-func (t *text) grids(grids []grid) {
-	for _, g := range grids {
-		var rows [][]string
-		for _, r := range g.Rows {
-			row := []string{r.Label + tilde(r.Mark)}
-			for _, v := range r.Values {
-				if v.Spread != "" {
-					v.Main += "\n(" + v.Spread + ")"
-				}
-				row = append(row, v.Main)
-			}
-			rows = append(rows, row)
-		}
-		caption := g.Title
-		if g.Note != "" {
-			caption += " (" + g.Note + ")"
-		}
-		t.table(caption, append([]string{"setup"}, g.Columns...), rows, 1)
-	}
-}
-
 // groupLabel names a group among others of its experiment.
 func groupLabel(g *result.Group) string {
 	return strings.TrimSuffix(result.On(g.Setup, g.Params)+", "+g.Conditions(), ", ")

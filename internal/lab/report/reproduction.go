@@ -199,20 +199,3 @@ func (p *reproduction) LatencyChart() *laneChart {
 
 // WritesChart draws the writes through each power cut.
 func (p *reproduction) WritesChart() *laneChart { return p.charts.WritesChart() }
-
-func (t *text) reproduction(p *page) {
-	var rows [][]string
-	for _, r := range p.Reproduction.Rows {
-		if p.Kind == "mixed" {
-			r.Label += tilde(r.Mark)
-		}
-		rows = append(rows, []string{r.Label, r.Latency.Ours, r.Latency.Published, r.Loss.Ours, r.Loss.Published, r.Downtime.Ours, r.Downtime.Published})
-	}
-	t.table("", []string{"setup", "commit", "theirs", "loss", "theirs", "downtime", "theirs"}, rows, 1)
-	if p.Reproduction.Conclusion != "" {
-		t.heading(p.Reproduction.Conclusion)
-	}
-	for _, n := range p.Reproduction.Notes {
-		t.wrapped("- ", "  ", n)
-	}
-}

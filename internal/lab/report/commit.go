@@ -1,19 +1,12 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
-
-// of lists the anchors of a group's cells.
-func (ids cellIDs) of(g *result.Group) []string {
-	var out []string
-	for _, c := range g.Cells {
-		out = append(out, ids[c])
-	}
-	return out
-}
 
 // costRow is what a setup costs besides time, over all of its hosts.
 type costRow struct {
@@ -100,4 +93,43 @@ func metricOf(c *result.Cell, name string) string {
 		return result.Figure(v)
 	}
 	return "–"
+}
+
+// commitRow is one commit group in figures.
+type commitRow struct {
+	badge
+	Setup, Disk, Mark, Clients string
+	Mean, P50, P99, P999, TPS  cellValue
+	RSS, CPU                   cellValue
+	Runs                       string
+	clients                    float64
+	variant                    string
+}
+
+// commitRows lists every commit group, by number of clients.
+func commitRows(groups []result.Group) []commitRow {
+	var rows []commitRow
+	for i := range groups {
+		g := &groups[i]
+		if g.Experiment != "commit" {
+			continue
+		}
+		runs := result.Count(float64(len(g.Usable())))
+		if len(g.Usable()) < len(g.Cells) {
+			runs += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
+		}
+		clients, _ := result.Number(g.Params["clients"])
+		rows = append(rows, commitRow{clients: clients, variant: g.Extra,
+			badge: newBadge(g.Verdict(), false), Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated),
+			Clients: result.ParamText(g.Params["clients"]), Runs: runs,
+			Mean: figure(g, "latency_mean_ms"), P50: figure(g, "latency_p50_ms"), P99: figure(g, "latency_p99_ms"), P999: figure(g, "latency_p999_ms"),
+			TPS: figure(g, "tps"), RSS: figure(g, "rss_mb"), CPU: figure(g, "cpu_s_per_1000"),
+		})
+	}
+	slices.SortStableFunc(rows, func(a, b commitRow) int { return cmp.Compare(a.clients, b.clients) })
+	return rows
+}
+
+func severalLoads(rows []commitRow) bool {
+	return slices.ContainsFunc(rows, func(r commitRow) bool { return r.clients != rows[0].clients || r.variant != "" })
 }

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"html/template"
 	"strings"
@@ -171,4 +172,85 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 		f.More = append(f.More, pair{"history", c.History})
 	}
 	return f
+}
+
+// faultRow is one fault group in figures.
+type faultRow struct {
+	badge
+	Setup, Disk, Mark, Fault, Conditions string
+	Cuts                                 string // judged, of how many if not all
+	Acked, Lost, LostMs                  string
+	LostClass                            string // "", "some" when allowed, "some bad" when not
+	Outage, Gap                          cellValue
+	Unknown, Refused                     string
+	Unexpected                           string // rows that should not be there
+	Promise                              string
+}
+
+func newFaultRow(g *result.Group) faultRow {
+	usable := g.Usable()
+	one, _ := result.FaultNoun(g.Fault(), g.Experiment)
+	row := faultRow{
+		badge: groupBadge(g), Setup: g.Setup, Disk: result.DiskLabel(g.Params), Mark: mark(g.Simulated),
+		Fault: one, Conditions: g.Conditions(), Cuts: result.Count(float64(result.CountFaults(usable...))), Promise: cmp.Or(g.Promise().Words(), "–"),
+	}
+	if len(usable) < len(g.Cells) {
+		row.Cuts += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
+	}
+	total := func(metric string) string {
+		if s, ok := g.Spread(metric); ok {
+			return result.Count(s.Sum)
+		}
+		return "–"
+	}
+	row.Acked, row.Lost, row.Unknown, row.Refused = total("acked"), total("lost"), total("unknown"), total("refused")
+	row.Unexpected = unexpectedRows(g)
+	row.LostMs = "–"
+	if s, ok := g.Spread("lost"); ok && s.Sum > 0 {
+		row.LostClass = "some"
+		if g.Verdict() == result.Broken {
+			row.LostClass = "some bad"
+		}
+	}
+	if s, ok := g.Spread("lost_ms"); ok && row.LostClass != "" {
+		row.LostMs = result.Count(s.Max)
+	}
+	row.Outage, row.Gap = timesValue(g.Outages()), timesValue(g.LongestGaps())
+	for _, v := range []*cellValue{&row.Outage, &row.Gap} {
+		if v.Main != notMeasured && g.WaitsForOperator() && !g.Stopped() {
+			v.Main = "operator + " + v.Main // see manualNote
+		}
+	}
+	return row
+}
+
+func unexpectedRows(g *result.Group) string {
+	var kinds []string
+	counted := false
+	for _, kind := range []struct{ metric, words string }{{"ghost", "refused but present"}, {"phantom", "never sent"}, {"duplicated", "duplicated"}} {
+		s, ok := g.Spread(kind.metric)
+		counted = counted || ok
+		if s.Sum > 0 {
+			kinds = append(kinds, result.Count(s.Sum)+" "+kind.words)
+		}
+	}
+	if !counted {
+		return notMeasured
+	}
+	return cmp.Or(strings.Join(kinds, ", "), "none")
+}
+
+func timesValue(t result.Times, ok bool) cellValue {
+	return valueOf(t.Spread, ok, func(v float64) string { return t.Text(v, result.Count) })
+}
+
+// faultRows lists every fault group.
+func faultRows(groups []result.Group) []faultRow {
+	var rows []faultRow
+	for i := range groups {
+		if groups[i].IsFault() {
+			rows = append(rows, newFaultRow(&groups[i]))
+		}
+	}
+	return rows
 }

@@ -1,9 +1,7 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
-	"html/template"
 	"slices"
 	"strings"
 	"time"
@@ -60,41 +58,6 @@ type page struct {
 	SimulatedHow, NotProven []string
 
 	textOthers []grid // Others without the storage experiments, which have too many metrics
-}
-
-const manualNote = "For setups without automatic failover, a script stood in for the operator and started immediately. " +
-	"Their times (“operator +” in tables) exclude the time a person needs to respond, so they are not comparable with an automatic failover."
-
-type pair struct{ Key, Value string }
-
-// tally counts setups by verdict for the line above the verdicts.
-type tally struct {
-	badge
-	N int
-}
-
-// verdict is one setup on one disk in one sentence.
-type verdict struct {
-	badge
-	Title, Mark, Sentence string
-}
-
-// attention is a cell whose verdict a reader must know the reason of.
-type attention struct {
-	badge
-	ID, Title, Why string
-	More           int // cells with the same verdict for the same reason
-}
-
-// MoreText counts the other cells.
-func (a attention) MoreText() string {
-	switch a.More {
-	case 0:
-		return ""
-	case 1:
-		return "and 1 more like it"
-	}
-	return "and " + result.Count(float64(a.More)) + " more like it"
 }
 
 // newSummaryPage fills in what the short answer needs.
@@ -235,144 +198,6 @@ func cellsText(run *result.Run) string {
 	return text
 }
 
-func selftestLine(run *result.Run) string {
-	if !run.ChecksControls() {
-		return ""
-	}
-	caught, missed := result.Selftest(run)
-	text := fmt.Sprintf("Self-test: %d of %d negative controls detected.", len(caught), len(caught)+len(missed))
-	if len(missed) == 0 {
-		return text + " These setups lose data on purpose, so “broken” is the expected verdict."
-	}
-	return text + " Missed: " + strings.Join(missed, ", ") + ". Do not trust any verdict from this machine until you find the cause."
-}
-
-// selftestEnd is what a self-test comes to, "" for other studies.
-func selftestEnd(run *result.Run) string {
-	if run.Study != result.StudySelftest {
-		return ""
-	}
-	caught, missed := result.Selftest(run)
-	if len(missed) == 0 {
-		return fmt.Sprintf("Self-test passed: all %d negative controls detected.", len(caught))
-	}
-	return fmt.Sprintf("Self-test FAILED: %d of %d negative controls detected.", len(caught), len(caught)+len(missed))
-}
-
-// verdicts fills the sentences that the run carries, or those that it would carry.
-func (p *page) verdicts(run *result.Run, groups []result.Group) {
-	summary := run.Summary
-	if len(summary) == 0 {
-		summary = result.Summarise(run)
-	}
-	whole := slices.DeleteFunc(slices.Clone(summary), func(s result.Summary) bool { return s.Experiment != "" })
-	if len(whole) == 0 {
-		whole = summary
-	}
-	counts := map[badge]int{}
-	for _, s := range whole {
-		title := result.On(s.Setup, s.Params)
-		promised, stopped, kind := describeBase(groups, s)
-		b := newBadge(s.Verdict, promised)
-		if promised {
-			b = faultBadge(s.Verdict, s.Metrics["lost"], stopped)
-		}
-		counts[b]++
-		p.Verdicts = append(p.Verdicts, verdict{badge: b, Title: title, Mark: kind,
-			Sentence: glued(upperFirst(strings.TrimPrefix(s.Sentence, title+": ")))})
-	}
-	// What needs a decision comes first.
-	order := func(b badge) int {
-		return slices.Index(badgeOrder, b.Word)
-	}
-	slices.SortStableFunc(p.Verdicts, func(a, b verdict) int { return order(a.badge) - order(b.badge) })
-	for b, n := range counts {
-		p.Tally = append(p.Tally, tally{b, n})
-	}
-	slices.SortFunc(p.Tally, func(a, b tally) int { return order(a.badge) - order(b.badge) })
-}
-
-// describeBase finds whether the summary's groups promised anything, whether any
-// of them stopped for good, and whether their disks are simulated.
-func describeBase(groups []result.Group, s result.Summary) (promised, stopped bool, kind string) {
-	seen := map[bool]bool{}
-	for i := range groups {
-		g := &groups[i]
-		if g.Setup != s.Setup || result.DiskLabel(g.Params) != result.DiskLabel(s.Params) ||
-			s.Experiment != "" && s.Experiment != g.Experiment {
-			continue
-		}
-		promised, stopped = promised || g.Promise() != nil, stopped || g.Stopped()
-		seen[g.Simulated] = true
-	}
-	switch {
-	case len(seen) == 2:
-		return promised, stopped, "simulated and real"
-	case seen[true]:
-		return promised, stopped, "simulated"
-	case seen[false]:
-		return promised, stopped, "real"
-	}
-	return promised, stopped, ""
-}
-
-// attention lists the cells that did not hold with their reasons, and those that
-// held with a reservation; cells of one verdict and one reason are one entry.
-func (p *page) attention(groups []result.Group, ids cellIDs) {
-	for _, v := range []string{result.Broken, result.Unknown, result.Invalid, result.Held} {
-		entries := map[string]*attention{}
-		var order []*attention
-		for i := range groups {
-			g := &groups[i]
-			for _, c := range g.Cells {
-				why := reasonOf(c, g.IsFault())
-				if c.Verdict != v || v == result.Held && why == "" {
-					continue
-				}
-				reason := alike(why)
-				if g.IsFault() && v == result.Broken {
-					reason = groupID(g) // losses differ in their counts only
-				}
-				if e := entries[reason]; e != nil {
-					e.More++
-					continue
-				}
-				e := &attention{badge: cellBadge(c, g.IsFault()), Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), c.Repetition), Why: cmp.Or(why, "no reason was recorded")}
-				if g.Experiment != "flush" || g.Params["pattern"] != nil { // a ladder that failed as a whole is not drawn
-					e.ID = ids[c]
-				}
-				entries[reason] = e
-				order = append(order, e)
-			}
-		}
-		for _, e := range order {
-			p.Attention = append(p.Attention, *e)
-		}
-	}
-}
-
-// reasonOf is why a cell has its verdict. Of a fault that held the reason is that
-// nothing is lost: told is only what else a reader must know of it.
-func reasonOf(c *result.Cell, fault bool) string {
-	if !fault || c.Verdict != result.Held {
-		return c.Why
-	}
-	if r := c.Caveats(); r != "" {
-		return upperFirst(r) + "."
-	}
-	return ""
-}
-
-// alike takes the figures out of a reason, so that those of one kind are one.
-func alike(why string) string {
-	return strings.Map(func(r rune) rune {
-		if r >= '0' && r <= '9' || r == '.' || r == ',' {
-			return -1
-		}
-		return r
-	}, why)
-}
-
 // groupTitle names a group in full.
 func groupTitle(g *result.Group) string {
 	parts := []string{result.On(g.Setup, g.Params), g.Experiment}
@@ -390,56 +215,3 @@ func upperFirst(s string) string {
 	}
 	return s
 }
-
-// cellIDs are the anchors of cells, stable for a cell across reports of the same study.
-type cellIDs map[*result.Cell]string
-
-func newCellIDs(groups []result.Group) cellIDs {
-	ids := cellIDs{}
-	used := map[string]int{}
-	for i := range groups {
-		base := groupID(&groups[i])
-		used[base]++
-		for _, c := range groups[i].Cells {
-			id := fmt.Sprintf("%s-r%d", base, c.Repetition)
-			used[id]++
-			if n := used[id]; n > 1 {
-				id = fmt.Sprintf("%s-%d", id, n)
-			}
-			ids[c] = id
-		}
-	}
-	return ids
-}
-
-func groupID(g *result.Group) string {
-	parts := []string{g.Setup, result.DiskLabel(g.Params), g.Experiment}
-	for _, k := range []string{"clients", "mode", "pattern", "call", "direct", "lag_ms", "interval_ms"} {
-		if v := result.ParamText(g.Params[k]); v != "" && v != "0" && v != "false" {
-			parts = append(parts, strings.TrimSuffix(k, "_ms")+v)
-		}
-	}
-	if parts = append(parts, g.Extra); !g.Simulated {
-		parts = append(parts, "real")
-	}
-	return slug(strings.Join(parts, " "))
-}
-
-// slug keeps letters and digits, so that an id needs no escaping anywhere.
-func slug(s string) string {
-	var b strings.Builder
-	for _, r := range strings.ToLower(s) {
-		switch {
-		case r >= 'a' && r <= 'z' || r >= '0' && r <= '9':
-			b.WriteRune(r)
-		case b.Len() > 0 && !strings.HasSuffix(b.String(), "-"):
-			b.WriteByte('-')
-		}
-	}
-	return "cell-" + strings.Trim(b.String(), "-")
-}
-
-// svg marks markup of ours as safe; whatever comes from a run went through esc.
-func svg(s string) template.HTML { return template.HTML(s) }
-
-func esc(s string) string { return template.HTMLEscapeString(s) }

@@ -2,50 +2,11 @@ package report
 
 import (
 	"fmt"
-	"image/color"
-	"io"
 	"slices"
 	"strings"
 
 	"charm.land/lipgloss/v2"
-	"charm.land/lipgloss/v2/table"
-
-	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
-
-// TextOptions say what the terminal can do.
-type TextOptions struct {
-	Width int  // columns; 0 means 100, and no more than 100 are used
-	Color bool // colours and bold; false where the output is no terminal
-}
-
-const (
-	maxTextWidth = 100
-	minTextWidth = 40
-)
-
-// Text writes the run for a terminal: the same verdicts and figures as HTML,
-// within 100 columns, without the charts.
-func Text(w io.Writer, run *result.Run, opt TextOptions) error {
-	t := newText(opt)
-	t.page(newPage(run))
-	return t.flush(w)
-}
-
-func newText(opt TextOptions) *text {
-	width := opt.Width
-	if width <= 0 || width > maxTextWidth {
-		width = maxTextWidth
-	}
-	return &text{width: max(width, minTextWidth), color: opt.Color}
-}
-
-// text is a report under construction.
-type text struct {
-	b     strings.Builder
-	width int
-	color bool
-}
 
 func (t *text) page(p *page) {
 	title := "holdfast · " + p.Study
@@ -88,6 +49,94 @@ func (t *text) page(p *page) {
 	t.list("What is simulated", p.SimulatedHow)
 	t.list("Limitations", p.NotProven)
 	t.tally(p)
+}
+
+// banners says what kind of run this is, before any figure.
+func (t *text) banners(p *page) {
+	switch p.Kind {
+	case "simulated":
+		t.wrapped("", "", "All figures are simulated: "+p.SimulatedOn+".")
+	case "mixed":
+		t.wrapped("", "", "Some figures of this run are simulated, others are real. Simulated rows are marked ~.")
+	}
+	if p.Place != "" {
+		t.wrapped("", "", p.Place)
+	}
+	for _, warning := range p.Warnings {
+		t.wrapped("", "", warning)
+	}
+}
+
+func (t *text) headline(p *page) {
+	h := p.Headline
+	if len(h.Rows) == 0 {
+		return
+	}
+	columns := func(r headlineRow) []string {
+		row := []string{r.Label}
+		if p.Kind == "mixed" {
+			row[0] += tilde(r.Mark)
+		}
+		if h.HasCommit {
+			row = append(row, r.Latency, r.Throughput)
+		}
+		if h.HasFault {
+			row = append(row, r.Lost, r.Downtime, r.Recovery)
+		}
+		return row
+	}
+	var rows [][]string
+	for _, r := range h.Rows {
+		rows = append(rows, columns(r))
+	}
+	t.table("", columns(headlineRow{
+		Label: "setup", Latency: "commit latency", Throughput: "throughput", Lost: "writes lost", Downtime: "downtime", Recovery: "recovery",
+	}), rows, 1)
+	if h.Conclusion != "" {
+		t.heading(h.Conclusion)
+	}
+	t.line("")
+	for _, n := range h.Notes {
+		t.wrapped("- ", "  ", n)
+	}
+}
+
+func (t *text) reproduction(p *page) {
+	var rows [][]string
+	for _, r := range p.Reproduction.Rows {
+		if p.Kind == "mixed" {
+			r.Label += tilde(r.Mark)
+		}
+		rows = append(rows, []string{r.Label, r.Latency.Ours, r.Latency.Published, r.Loss.Ours, r.Loss.Published, r.Downtime.Ours, r.Downtime.Published})
+	}
+	t.table("", []string{"setup", "commit", "theirs", "loss", "theirs", "downtime", "theirs"}, rows, 1)
+	if p.Reproduction.Conclusion != "" {
+		t.heading(p.Reproduction.Conclusion)
+	}
+	for _, n := range p.Reproduction.Notes {
+		t.wrapped("- ", "  ", n)
+	}
+}
+
+func (t *text) archive(p *page) {
+	for _, table := range p.Archive {
+		var rows [][]string
+		for _, r := range table.Rows {
+			row := []string{r.Label}
+			if p.Kind == "mixed" {
+				row[0] += tilde(r.Mark)
+			}
+			for _, v := range r.Values {
+				row = append(row, v.Value)
+			}
+			rows = append(rows, row)
+		}
+		t.table(table.Title, append([]string{"setup"}, table.Columns...), rows, 1)
+		if table.Conclusion != "" {
+			t.heading(table.Conclusion)
+		}
+		t.wrapped("- ", "  ", table.Note)
+	}
 }
 
 func (t *text) verdicts(p *page) {
@@ -149,14 +198,6 @@ func (t *text) tally(p *page) {
 	t.line(line)
 }
 
-// tilde marks simulated rows.
-func tilde(mark string) string {
-	if mark == "simulated" {
-		return " ~"
-	}
-	return ""
-}
-
 func (t *text) overview(o overview, severalLoads bool) {
 	if len(o.Rows) == 0 {
 		return
@@ -188,10 +229,6 @@ func (t *text) overview(o overview, severalLoads bool) {
 	}
 }
 
-func severalLoads(rows []commitRow) bool {
-	return slices.ContainsFunc(rows, func(r commitRow) bool { return r.clients != rows[0].clients || r.variant != "" })
-}
-
 // commits lists all numbers of clients, when there is more than the overview shows.
 func (t *text) commits(p *page) {
 	rows := [][]string{}
@@ -203,11 +240,117 @@ func (t *text) commits(p *page) {
 	}
 }
 
-func both(v cellValue) string {
-	if v.Spread == "" {
-		return v.Main
+// parts are what commits are made of: means with their 95 % intervals.
+func (t *text) parts(charts []partsChart) {
+	for _, c := range charts {
+		headers := []string{"setup", "disk", "total", "flush", "replication", "other", "1 flush"}
+		if c.Locks {
+			headers = slices.Insert(headers, 5, "row locks")
+		}
+		rows := [][]string{}
+		for _, r := range c.Rows {
+			row := []string{r.Setup, r.Disk + tilde(r.Mark), both(r.Whole), both(r.Flush), both(r.Replication), r.Rest.Main, r.DiskFlush.Main}
+			if c.Locks {
+				row = slices.Insert(row, 5, both(r.Locks))
+			}
+			rows = append(rows, row)
+		}
+		t.table("Commit latency breakdown, "+c.Title+" (ms; means with 95 % intervals, from sampled wait events; 1 flush: as timed by the disk)", headers, rows, 2)
+		for _, n := range c.Notes {
+			t.wrapped("", "", n)
+		}
 	}
-	return v.Main + " (" + v.Spread + ")"
+}
+
+// storage is the section for a terminal.
+func (t *text) storage(s *storageSection) {
+	if s == nil {
+		return
+	}
+	t.diskComparisons(s.Comparisons)
+	for _, c := range s.Charts {
+		rows := [][]string{}
+		headers := []string{"disk", "tps", "total", "reads", "flush", "writes", "locks", "cpu", "rest", "explained", "reading"}
+		if c.Readers {
+			headers = append(headers, "p95")
+		}
+		for _, r := range c.Rows {
+			row := []string{r.Disk + tilde(r.Mark), r.TPS.Main, r.Whole.Main}
+			for _, p := range r.Parts {
+				row = append(row, p.Main)
+			}
+			row = append(row, r.Explained.Main+" %", r.Reading.Main+" %")
+			if c.Readers {
+				row = append(row, r.ReadP95.Main)
+			}
+			rows = append(rows, row)
+		}
+		t.table("Storage-bound, "+c.Title+": latency breakdown (ms; rest: total minus the sampled parts, negative if they overshoot; explained: the share that diagnose accounts for; reading: sessions waiting for a page read; p95: reader latency)", headers, rows, 1)
+	}
+	rows := [][]string{}
+	for _, r := range s.Upkeep {
+		rows = append(rows, []string{r.What, r.Disk + tilde(r.Mark), r.Size, both(r.Took), fmt.Sprint(r.N)})
+	}
+	t.table("VACUUM and logical backlog (medians and ranges)", []string{"task", "disk", "size", "seconds", "runs"}, rows, 3)
+	rows = rows[:0]
+	for _, r := range s.WhatIf {
+		rows = append(rows, []string{r.From + " → " + r.To + tilde(r.Mark), r.Load, r.Predicted, r.Measured, r.Off})
+	}
+	t.table("What-if: predicted by a diagnosis on the first disk, and measured on the second (ms)", []string{"disks", "load", "predicted", "measured", "error"}, rows, 2)
+	for _, n := range s.Notes {
+		t.wrapped("  ", "    ", n)
+	}
+}
+
+func (t *text) diskComparisons(comparisons []diskComparison) {
+	for _, c := range comparisons {
+		headers := []string{"", c.Disks[0], c.Disks[1]}
+		if c.Published {
+			headers = append(headers, "published NVMe", "published gp3")
+		}
+		var rows [][]string
+		for _, r := range c.Rows {
+			if r.Part {
+				r.What = "- " + r.What
+			}
+			rows = append(rows, []string{r.What, r.Ours[0], r.Ours[1], r.Published[0], r.Published[1]}[:len(headers)])
+		}
+		t.table(c.Title, headers, rows, 1)
+		t.heading(c.Conclusion)
+	}
+	if slices.ContainsFunc(comparisons, func(c diskComparison) bool { return c.Published }) {
+		t.wrapped("- ", "  ", diskSource())
+	}
+}
+
+func (t *text) disks(charts []diskChart) {
+	rows := [][]string{}
+	for _, c := range charts {
+		for _, l := range c.Lines {
+			limit := "none"
+			if c.Cap != "" {
+				limit = c.Cap + " (" + l.Share + ")"
+			}
+			rows = append(rows, []string{c.Disk + tilde(c.Mark), l.Label, l.Mean, l.Most, limit, l.Flushes})
+		}
+	}
+	t.table("IOPS of the primary's disk, from its counters",
+		[]string{"disk", "setup", "mean", "peak", "cap", "flush requests"}, rows, 2)
+}
+
+func (t *text) costs(p *page) {
+	rows := [][]string{}
+	for _, r := range p.Costs {
+		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Clients, r.CPU.Main, r.Memory.Main, r.Space.Main})
+	}
+	t.table("Resource usage (the database on all its hosts, no agents; medians)",
+		[]string{"setup", "disk", "clients", "CPU s/1,000", "memory MB", "on disk MB"}, rows, 2)
+	rows = [][]string{}
+	for _, r := range p.OpenLoops {
+		rows = append(rows, []string{r.Setup, r.Disk + tilde(r.Mark), r.Clients, r.Rate, both(r.Response), r.Response99.Main, both(r.Service), r.Service99.Main})
+	}
+	t.table("Open-loop load (response time includes queueing; service time does not)",
+		[]string{"setup", "disk", "clients", "rate/s", "response ms", "p99", "service ms", "p99"}, rows, 2)
 }
 
 func (t *text) faults(p *page) {
@@ -227,6 +370,24 @@ func (t *text) faults(p *page) {
 	t.grids(p.Timelines)
 	t.courses(p)
 	t.recoveries(p)
+}
+
+// courses says of each fault group how its quickest and its slowest fault went.
+func (t *text) courses(p *page) {
+	for _, g := range p.Groups {
+		if g.Courses == nil {
+			continue
+		}
+		t.line("")
+		t.wrapped("", "  ", g.Title+tilde(g.Mark)+":")
+		first, last := g.Courses.Rows[0], g.Courses.Rows[len(g.Courses.Rows)-1]
+		if first.Label == last.Label {
+			t.wrapped("  ", "    ", strings.TrimSpace(first.Line))
+			continue
+		}
+		t.wrapped("  ", "    ", "quickest: "+first.Line)
+		t.wrapped("  ", "    ", "slowest: "+last.Line)
+	}
 }
 
 // recoveries says how setups came back and on what evidence, each way once.
@@ -252,9 +413,6 @@ func (t *text) recoveries(p *page) {
 		t.wrapped("", "  ", strings.Join(setups[way], ", ")+": recovery: "+way)
 	}
 }
-
-// pairedNote keeps a reader from expecting the quotient of two medians.
-const pairedNote = "Each is the geometric mean of the ratios within a repetition, so it can differ from the quotient of the medians."
 
 func (t *text) comparisons(p *page) {
 	if len(p.Comparisons) == 0 {
@@ -284,14 +442,6 @@ func (t *text) comparisons(p *page) {
 	for _, n := range p.Noise {
 		t.wrapped("", "", "Noise between identical repetitions: "+n+".")
 	}
-}
-
-func publishedText(c comparisonRow) string {
-	out := c.Published
-	if c.Ref != "" {
-		out += " [" + c.Ref + "]"
-	}
-	return strings.TrimSpace(out)
 }
 
 func (t *text) ladders(p *page) {
@@ -327,6 +477,27 @@ func (t *text) roundTrips(p *page) {
 	}
 	if len(rows) > 0 {
 		t.table("Round trip, p50", []string{"setup", "TCP ms", "SELECT 1 ms"}, rows, 1)
+	}
+}
+
+func (t *text) grids(grids []grid) {
+	for _, g := range grids {
+		var rows [][]string
+		for _, r := range g.Rows {
+			row := []string{r.Label + tilde(r.Mark)}
+			for _, v := range r.Values {
+				if v.Spread != "" {
+					v.Main += "\n(" + v.Spread + ")"
+				}
+				row = append(row, v.Main)
+			}
+			rows = append(rows, row)
+		}
+		caption := g.Title
+		if g.Note != "" {
+			caption += " (" + g.Note + ")"
+		}
+		t.table(caption, append([]string{"setup"}, g.Columns...), rows, 1)
 	}
 }
 
@@ -383,6 +554,38 @@ func (t *text) environment(p *page) {
 	}
 }
 
+func (t *text) cell(p *cellPage) {
+	t.line(t.bold(plain("holdfast · " + p.Study)))
+	t.wrapped("", "", p.Title+" ("+p.Mark+")")
+	t.wrapped("", "", p.ID)
+	t.line(t.paint(p.badge, p.Symbol+" "+p.Word))
+	if p.Why != "" {
+		t.wrapped("  ", "  ", p.Why)
+	}
+	if p.Promise != "" {
+		t.wrapped("  ", "  ", "allowed loss: "+p.Promise)
+	}
+	if p.Courses != nil {
+		t.heading("Timeline")
+		for _, b := range p.Courses.Rows {
+			t.wrapped("  ", "    ", b.Label+": "+b.Line)
+		}
+	}
+	if p.Fault != nil {
+		t.pairs("Events", eventPairs(p.Fault.Events))
+		if len(p.Fault.Fates) > 0 {
+			t.heading("Writes")
+			t.wrapped("  ", "    ", strings.Join(p.Fault.Fates, " · "))
+		}
+	}
+	t.parts(p.Parts)
+	t.pairs("Figures", p.Metrics)
+	t.pairs("Parameters", p.Params)
+	t.pairs("Versions", p.Versions)
+	t.list("What is simulated", p.SimulatedHow)
+	t.list("Limitations", p.NotProven)
+}
+
 func (t *text) list(title string, items []string) {
 	if len(items) == 0 {
 		return
@@ -393,151 +596,12 @@ func (t *text) list(title string, items []string) {
 	}
 }
 
-// table draws rows below a caption; the first left columns and those named in
-// also are left-aligned, the others hold numbers and stand right.
-func (t *text) table(caption string, headers []string, rows [][]string, left int, also ...int) {
-	if len(rows) == 0 {
+func (t *text) pairs(title string, pairs []pair) {
+	if len(pairs) == 0 {
 		return
 	}
-	t.line("")
-	if caption != "" {
-		t.wrapped("", "", caption)
+	t.heading(title)
+	for _, p := range pairs {
+		t.wrapped("  ", "    ", p.Key+": "+p.Value)
 	}
-	isLeft := func(col int) bool { return col < left || slices.Contains(also, col) }
-	for i := range rows {
-		for j := range rows[i] {
-			rows[i][j] = plainLines(rows[i][j])
-		}
-	}
-	for i := range headers {
-		headers[i] = plain(headers[i])
-	}
-	fitted := rows
-	widths := map[int]int{} // of the columns that had to be narrowed
-	out := t.render(headers, rows, isLeft)
-	for lipgloss.Width(out) > t.width {
-		col, width := widestLeft(fitted, isLeft)
-		if col < 0 {
-			break
-		}
-		excess := lipgloss.Width(out) - t.width
-		widths[col] = max(narrowest, width-max(1, excess/2)) // by halves, so that no one column pays for all
-		fitted = narrowed(rows, widths)
-		out = t.render(headers, fitted, isLeft)
-	}
-	if lipgloss.Width(out) > t.width {
-		t.records(headers, rows)
-		return
-	}
-	for _, l := range strings.Split(out, "\n") {
-		t.line(strings.TrimRight(l, " "))
-	}
-}
-
-func (t *text) render(headers []string, rows [][]string, isLeft func(col int) bool) string {
-	return table.New().Headers(headers...).Rows(rows...).
-		Border(lipgloss.NormalBorder()).BorderTop(false).BorderBottom(false).BorderLeft(false).BorderRight(false).BorderColumn(false).
-		StyleFunc(func(row, col int) lipgloss.Style {
-			s := lipgloss.NewStyle()
-			if col < len(headers)-1 {
-				s = s.PaddingRight(2)
-			}
-			if !isLeft(col) {
-				s = s.Align(lipgloss.Right)
-			}
-			if row == table.HeaderRow && t.color {
-				s = s.Bold(true)
-			}
-			return s
-		}).String()
-}
-
-// narrowest is how far a column of words is broken up to make a table fit.
-const narrowest = 9
-
-// widestLeft is the widest column of words that can still be broken up and its
-// width, -1 if none can. Figures are never broken.
-func widestLeft(rows [][]string, isLeft func(col int) bool) (best, width int) {
-	best, width = -1, narrowest
-	for col := range rows[0] {
-		if !isLeft(col) {
-			continue
-		}
-		for _, r := range rows {
-			if w := lipgloss.Width(r[col]); w > width {
-				best, width = col, w
-			}
-		}
-	}
-	return best, width
-}
-
-// narrowed breaks the lines of some columns so that they fit their widths.
-func narrowed(rows [][]string, widths map[int]int) [][]string {
-	out := make([][]string, len(rows))
-	for i, r := range rows {
-		out[i] = slices.Clone(r)
-		for col, width := range widths {
-			var lines []string
-			for _, l := range strings.Split(r[col], "\n") {
-				lines = append(lines, wrapAt(l, width)...)
-			}
-			out[i][col] = strings.Join(lines, "\n")
-		}
-	}
-	return out
-}
-
-// records writes the rows one below the other, for a terminal that is too narrow.
-func (t *text) records(headers []string, rows [][]string) {
-	for i, r := range rows {
-		if i > 0 {
-			t.line("")
-		}
-		for j, v := range r {
-			if v != "" {
-				t.wrapped("  ", "    ", headers[j]+": "+v)
-			}
-		}
-	}
-}
-
-func (t *text) heading(s string) {
-	t.line("")
-	for _, l := range wrap(s, t.width) {
-		t.line(t.bold(l))
-	}
-}
-
-func (t *text) line(s string) {
-	t.b.WriteString(s)
-	t.b.WriteByte('\n')
-}
-
-// wrapped writes a paragraph with a prefix for its first and for its other lines.
-func (t *text) wrapped(first, rest, s string) {
-	prefix := first
-	for _, l := range wrap(s, t.width-max(lipgloss.Width(first), lipgloss.Width(rest))) {
-		t.line(prefix + l)
-		prefix = rest
-	}
-}
-
-func (t *text) bold(s string) string {
-	if !t.color {
-		return s
-	}
-	return lipgloss.NewStyle().Bold(true).Render(s)
-}
-
-// paint colours a verdict where that is allowed; its word and symbol say it anyway.
-func (t *text) paint(b badge, s string) string {
-	if !t.color {
-		return s
-	}
-	c := map[string]color.Color{"held": lipgloss.Cyan, "broken": lipgloss.Red, "unknown": lipgloss.Yellow, "lossy": lipgloss.Magenta, "invalid": lipgloss.Yellow}[b.Class]
-	if c == nil {
-		return s
-	}
-	return lipgloss.NewStyle().Bold(true).Foreground(c).Render(s)
 }

@@ -1,0 +1,124 @@
+package report
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/lab/result"
+)
+
+// ladder is what a flush costs on one disk: pattern × direct down, call across.
+type ladder struct {
+	Title, Mark string
+	Where       string // whose host it was measured on
+	Calls       []string
+	Rows        []ladderRow
+}
+
+// barRem is the length of the longest bar: the same in every column.
+const barRem = 6
+
+type ladderRow struct {
+	Pattern, IO string
+	Cells       []ladderCell
+}
+
+type ladderCell struct {
+	P50, P99, Mean string
+	Bar            float64  // length in rem, barRem for the ladder's slowest p50
+	IDs            []string // anchors of its repetitions
+	Bad            badge    // set when the figure discarded as invalid
+}
+
+func ladders(groups []result.Group, ids cellIDs) []ladder {
+	keys, byBase := bases(groups)
+	var out []ladder
+	for _, k := range keys {
+		flushes := slices.DeleteFunc(slices.Clone(byBase[k]), func(g *result.Group) bool { return g.Experiment != "flush" || g.Params["pattern"] == nil })
+		if len(flushes) > 0 {
+			out = append(out, newLadder(flushes, ids))
+		}
+	}
+	return out
+}
+
+func newLadder(groups []*result.Group, ids cellIDs) ladder {
+	l := ladder{Title: result.DiskLabel(groups[0].Params), Mark: mark(groups[0].Simulated)}
+	if s := groups[0].Setup; s != "" && s != "disk" {
+		l.Where = "on the host of " + s
+	}
+	slowest := 0.0
+	for _, g := range groups {
+		if call := result.ParamText(g.Params["call"]); !slices.Contains(l.Calls, call) {
+			l.Calls = append(l.Calls, call)
+		}
+		if s, ok := g.Spread("p50_ms"); ok {
+			slowest = max(slowest, s.Median)
+		}
+	}
+	slices.SortStableFunc(l.Calls, func(a, b string) int { return rank(callOrder, a) - rank(callOrder, b) })
+	for _, g := range groups {
+		row := l.row(result.ParamText(g.Params["pattern"]), ioText(g.Params["direct"]))
+		cell := &row.Cells[slices.Index(l.Calls, result.ParamText(g.Params["call"]))]
+		cell.IDs = append(cell.IDs, ids.of(g)...)
+		s, ok := g.Spread("p50_ms")
+		if !ok {
+			cell.Bad = newBadge(g.Verdict(), true)
+			continue
+		}
+		cell.P50, cell.Bar = result.Figure(s.Median), round1(barRem*s.Median/max(slowest, 1e-9))
+		cell.P99, cell.Mean = figure(g, "p99_ms").Main, figure(g, "mean_ms").Main
+	}
+	slices.SortStableFunc(l.Rows, func(a, b ladderRow) int {
+		if d := rank(patternOrder, a.Pattern) - rank(patternOrder, b.Pattern); d != 0 {
+			return d
+		}
+		return strings.Compare(a.IO, b.IO)
+	})
+	return l
+}
+
+var (
+	callOrder    = []string{"fdatasync", "fsync", "O_DSYNC", "o_dsync"}
+	patternOrder = []string{"zero-filled", "same-block", "append", "fallocated"}
+)
+
+func rank(order []string, s string) int {
+	if i := slices.Index(order, s); i >= 0 {
+		return i
+	}
+	return len(order)
+}
+
+func ioText(direct any) string {
+	if d, ok := direct.(bool); ok && d {
+		return "direct"
+	}
+	return "buffered"
+}
+
+func (l *ladder) row(pattern, io string) *ladderRow {
+	for i := range l.Rows {
+		if l.Rows[i].Pattern == pattern && l.Rows[i].IO == io {
+			return &l.Rows[i]
+		}
+	}
+	l.Rows = append(l.Rows, ladderRow{Pattern: pattern, IO: io, Cells: make([]ladderCell, len(l.Calls))})
+	return &l.Rows[len(l.Rows)-1]
+}
+
+type roundTripRow struct {
+	IDs          []string
+	Title, Mark  string
+	TCP, Select1 cellValue
+}
+
+func roundTripRows(groups []result.Group, ids cellIDs) []roundTripRow {
+	var rows []roundTripRow
+	for i := range groups {
+		if g := &groups[i]; g.Experiment == "round-trip" {
+			rows = append(rows, roundTripRow{ids.of(g), result.On(g.Setup, g.Params), mark(g.Simulated), figure(g, "tcp_p50_ms"), figure(g, "select1_p50_ms")})
+		}
+	}
+	return rows
+}
