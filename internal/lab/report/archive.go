@@ -12,16 +12,10 @@ import (
 
 // archiveTable is the short answer of one archive experiment.
 type archiveTable struct {
-	Title, Conclusion, Note string
-	Columns                 []string
-	Rows                    []archiveRow
-}
+	table
+	Conclusion, Note string
 
-type archiveRow struct {
-	Label, Mark string
-	Values      []pair // by column
-
-	id string // as result.On
+	setups []string // of the rows, as result.On names them
 }
 
 type archiveColumn struct {
@@ -107,50 +101,51 @@ func paramDuration(param string, unitMs float64) func(*result.Group) string {
 
 func isArchiveGroup(g result.Group) bool { return result.IsArchiveExperiment(g.Experiment) }
 
-func archiveTables(all []result.Group) (tables []archiveTable) {
+func archiveTables(all []result.Group, mixed bool) (tables []archiveTable) {
 	for _, layout := range archiveLayouts() {
 		groups := slices.DeleteFunc(slices.Clone(all), func(g result.Group) bool {
 			return g.Experiment != layout.experiment || !isArchiveGroup(g) && g.Params["interval_ms"] == nil
 		})
 		if len(groups) > 0 {
-			tables = append(tables, layout.table(groups))
+			tables = append(tables, layout.table(groups, mixed))
 		}
 	}
 	return tables
 }
 
-func (l archiveLayout) table(groups []result.Group) archiveTable {
-	t := archiveTable{Title: l.title, Note: l.note}
+func (l archiveLayout) table(groups []result.Group, mixed bool) archiveTable {
+	t := archiveTable{table: table{Title: l.title, Caption: wording{Text: l.title}}, Note: l.note}
 	if slices.ContainsFunc(groups, func(g result.Group) bool { return g.About.Engine == "Postgres" }) {
 		t.Note += l.postgresNote
-	}
-	columns := append([]archiveColumn{{"runs", func(g *result.Group) string { return fmt.Sprint(len(g.Usable())) }}}, l.columns...)
-	for _, c := range columns {
-		t.Columns = append(t.Columns, c.title)
 	}
 	severalDisks := slices.ContainsFunc(groups, func(g result.Group) bool { return result.DiskLabel(g.Params) != result.DiskLabel(groups[0].Params) })
 	var sentences []string
 	for i := range groups {
 		g := &groups[i]
-		row := archiveRow{Label: g.Setup, Mark: mark(g.Simulated), id: result.On(g.Setup, g.Params)}
+		label, id, kind := g.Setup, result.On(g.Setup, g.Params), mark(g.Simulated)
 		if severalDisks {
-			row.Label = row.id
+			label = id
 		}
 		if mb, ok := result.Number(g.Params["size_mb"]); ok {
-			row.Label += " (" + result.Count(mb) + " MB)"
+			label += " (" + result.Count(mb) + " MB)"
 		}
 		if g.Extra != "" {
-			row.Label += " (" + g.Extra + ")"
+			label += " (" + g.Extra + ")"
 		}
-		for _, c := range columns {
-			row.Values = append(row.Values, pair{c.title, c.value(g)})
+		fields := []field{
+			col("setup", "Setup").label(label).small(kind).inText(label + tildeIfMixed(kind, mixed)),
+			namedCol("runs").number(fmt.Sprint(len(g.Usable()))),
 		}
-		t.Rows = append(t.Rows, row)
+		for _, c := range l.columns {
+			fields = append(fields, namedCol(c.title).number(c.value(g)))
+		}
+		t.add(fields...)
+		t.setups = append(t.setups, id)
 		if s := l.sentence(g); s != "" && len(g.Usable()) > 0 {
-			sentences = append(sentences, row.Label+" "+s+".")
+			sentences = append(sentences, label+" "+s+".")
 		}
 		if n := len(g.Cells) - len(g.Usable()); n > 0 {
-			sentences = append(sentences, fmt.Sprintf("%s gave no result in %d of %d runs; the full report says why.", row.Label, n, len(g.Cells)))
+			sentences = append(sentences, fmt.Sprintf("%s gave no result in %d of %d runs; the full report says why.", label, n, len(g.Cells)))
 		}
 	}
 	t.Conclusion = glued(strings.Join(append(sentences, speedSentences(groups)...), " "))

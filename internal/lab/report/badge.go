@@ -5,6 +5,8 @@ import "github.com/holdfast-db/holdfast/internal/lab/result"
 // badge is a verdict as a word and a symbol, so that it never hangs on colour.
 type badge struct{ Word, Symbol, Class string }
 
+func (b badge) label() string { return b.Symbol + " " + b.Word }
+
 // newBadge words a verdict. A group that only measured has promised nothing, so
 // "held" would say too much of it.
 func newBadge(verdict string, promised bool) badge {
@@ -52,13 +54,15 @@ func groupBadge(g *result.Group) badge {
 // badgeOrder is from what needs a decision first to what needs none.
 var badgeOrder = []string{"broken", "unknown", "invalid", "stopped", "lossy", "held", "measured"}
 
-// words are the verdicts for the explanation at the end.
-type words struct{ Held, Lossy, Stopped, Broken, Unknown, Invalid, Measured badge }
-
-// Words explains the verdicts.
-func (p *page) Words() words { return allWords() }
-
-func allWords() words {
-	return words{newBadge(result.Held, true), faultBadge(result.Held, 1, false), faultBadge(result.Held, 0, true), newBadge(result.Broken, true), newBadge(result.Unknown, true),
-		newBadge(result.Invalid, true), newBadge(result.Held, false)}
+// badgeLegend explains every badge.
+func badgeLegend() []verdict {
+	return []verdict{
+		{badge: newBadge(result.Held, true), Sentence: "the setup kept its durability promise and lost nothing"},
+		{badge: faultBadge(result.Held, 1, false), Sentence: "it lost writes, within what its promise allows"},
+		{badge: faultBadge(result.Held, 0, true), Sentence: "it lost nothing, but stayed down"},
+		{badge: newBadge(result.Broken, true), Sentence: "it broke its promise"},
+		{badge: newBadge(result.Unknown, true), Sentence: "the lab failed, so there is no result"},
+		{badge: newBadge(result.Invalid, true), Sentence: "the measurement is unreliable and was excluded"},
+		{badge: newBadge(result.Held, false), Sentence: "no fault was injected"},
+	}
 }

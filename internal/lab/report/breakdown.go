@@ -9,25 +9,60 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// partsChart is what a commit is made of, a bar for each group.
+// partsChart splits the commit latency of each group with one number of clients.
 type partsChart struct {
-	Title  string
-	Axis   template.HTML
-	Locks  bool // one group at least waits for rows
-	Rows   []partsRow
-	Looks  string // how often the sessions were looked at, all in all
-	Notes  []string
-	Single bool // no group has more than one repetition
+	breakdownChart
+	Locks bool // some group waited for row locks
+	Notes []string
 }
 
-type partsRow struct {
-	Label, Setup, Disk, Mark string
-	Track                    template.HTML
-	Whole                    cellValue
-	Flush, Replication       cellValue
-	Locks, Rest              cellValue
-	DiskFlush                cellValue
-	N                        int
+// breakdownChart has a stacked bar and a table row for each group.
+type breakdownChart struct {
+	Title, Caption string
+	Axis           template.HTML
+	Bars           []dotRow
+	Table          table
+}
+
+type groupBreakdown struct {
+	*result.Group
+	result.Breakdown
+}
+
+// draw adds a bar for each group that split can break down, and the end of the caption. It returns those groups.
+func (c *breakdownChart) draw(groups []*result.Group, split func(*result.Group) (result.Breakdown, bool), label func(*result.Group) string) []groupBreakdown {
+	var shown []groupBreakdown
+	top, samples, single := 0.0, 0.0, true
+	for _, g := range groups {
+		if m, ok := split(g); ok {
+			shown = append(shown, groupBreakdown{g, m})
+			top, samples, single = max(top, m.Total.Ms, reachOf(m)), samples+m.Samples, single && m.N == 1
+		}
+	}
+	if top <= 0 {
+		return nil
+	}
+	intervals := "Whiskers are 95 % intervals: above the bar for the total, below it for each component."
+	if single {
+		intervals = "One repetition each: no interval."
+	}
+	c.Caption = "by wait event, from " + result.Count(samples) + " samples. " + intervals
+	axis := scale{hi: top * 1.05}
+	ticks := niceTicks(0, axis.hi, 5)
+	c.Axis = dotAxis(axis, ticks)
+	for _, g := range shown {
+		track := partsTrack(axis, ticks, g.Breakdown)
+		c.Bars = append(c.Bars, dotRow{Label: label(g.Group), Mark: mark(g.Simulated), Value: partValue(g.Total).Main, Track: track})
+	}
+	return shown
+}
+
+// part returns the named part with its interval, or absent if the breakdown lacks it.
+func (g groupBreakdown) part(name, absent string) cellValue {
+	if i := slices.IndexFunc(g.Parts, func(p result.Part) bool { return p.Name == name }); i >= 0 {
+		return partValue(g.Parts[i])
+	}
+	return cellValue{Main: absent}
 }
 
 // partClass is the look of a part, by its name.
@@ -60,54 +95,34 @@ func partsCharts(groups []result.Group) []partsChart {
 	return out
 }
 
-func newPartsChart(title string, groups []*result.Group) (partsChart, bool) {
-	c := partsChart{Title: title, Single: true}
-	var shown []*result.Group
-	var made []result.Breakdown
-	top, looks := 0.0, 0.0
-	for _, g := range groups {
-		m, ok := result.CommitBreakdown(g)
-		if !ok {
-			continue
+func newPartsChart(title string, groups []*result.Group) (c partsChart, ok bool) {
+	shown := c.draw(groups, result.CommitBreakdown, onWithSpecials)
+	c.Title, c.Caption = title, "Mean transaction latency in ms "+c.Caption
+	c.Locks = slices.ContainsFunc(shown, func(g groupBreakdown) bool { return len(g.Parts) == 4 })
+	c.Table = table{Name: "Parts of a transaction, " + title, Class: "wide", Caption: wording{
+		Text: "Commit latency breakdown, " + title + " (ms; means with 95 % intervals, from sampled wait events; 1 flush: as timed by the disk)",
+	}}
+	for _, g := range shown {
+		disk, kind, diskFlush := diskAndSpecials(g.Group), mark(g.Simulated), cellValue{Main: notMeasured}
+		if g.DiskFlush != nil {
+			diskFlush = partValue(*g.DiskFlush)
 		}
-		shown, made = append(shown, g), append(made, m)
-		top, looks = max(top, m.Total.Ms, reachOf(m)), looks+m.Samples
-		c.Locks = c.Locks || len(m.Parts) == 4
-		c.Single = c.Single && m.N == 1
-	}
-	if len(made) == 0 || top <= 0 {
-		return c, false
-	}
-	c.Looks = result.Count(looks)
-	axis := scale{hi: top * 1.05}
-	ticks := niceTicks(0, axis.hi, 5)
-	c.Axis = dotAxis(axis, ticks)
-	for i, m := range made {
-		g := shown[i]
-		row := partsRow{Label: onWithSpecials(g), Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated), Track: partsTrack(axis, ticks, m),
-			Whole: partValue(m.Total), Locks: cellValue{Main: "in other"}, DiskFlush: cellValue{Main: "–"}, N: m.N}
-		for _, p := range m.Parts {
-			v := partValue(p)
-			switch p.Name {
-			case result.PartFlush:
-				row.Flush = v
-			case result.PartReplication:
-				row.Replication = v
-			case result.PartLocks:
-				row.Locks = v
-			case result.PartRest:
-				row.Rest = v
-				if p.Ms < 0 {
-					c.Notes = append(c.Notes, fmt.Sprintf("%s: the components exceed the total by %s ms because of sampling error.", row.Label, result.Figure(-p.Ms)))
-				}
-			}
+		c.Table.add(
+			setupField(g.Setup, disk, kind), diskField(disk, kind),
+			col("", "runs").number(fmt.Sprint(g.N)),
+			col("total", "total\nms").valueAndSpread(partValue(g.Total)),
+			col("flush", "flush\nms").valueAndSpread(g.part(result.PartFlush, "")),
+			col("replication", "replication\nms").valueAndSpread(g.part(result.PartReplication, "")),
+			col("row locks", "row locks\nms").valueAndSpread(g.part(result.PartLocks, "in other")).when(c.Locks),
+			col("other", "other\nms").value(g.part(result.PartRest, "")),
+			col("1 flush", "one flush, timed\nby the disk, ms").value(diskFlush),
+		)
+		if rest := g.Parts[len(g.Parts)-1]; rest.Ms < 0 {
+			c.Notes = append(c.Notes, fmt.Sprintf("%s: the components exceed the total by %s ms because of sampling error.",
+				onWithSpecials(g.Group), result.Figure(-rest.Ms)))
 		}
-		if m.DiskFlush != nil {
-			row.DiskFlush = partValue(*m.DiskFlush)
-		}
-		c.Rows = append(c.Rows, row)
 	}
-	return c, true
+	return c, len(shown) > 0
 }
 
 // diskAndSpecials is what tells a group from others of its setup, without the clients.
@@ -221,7 +236,7 @@ func partsLegend(charts []partsChart) []legendEntry {
 		if p.name == result.PartLocks && !locks {
 			continue
 		}
-		out = append(out, legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, partClass(p.name))), p.text})
+		out = append(out, colourKey(partClass(p.name), p.text))
 	}
 	return out
 }

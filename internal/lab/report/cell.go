@@ -45,12 +45,12 @@ func FindCell(run *result.Run, name string) (*result.Cell, string, error) {
 	return nil, "", fmt.Errorf("cell %d has %d measurements: choose one of %s%s", number, len(names), strings.Join(names[:min(shown, len(names))], ", "), rest)
 }
 
-// cellPage is everything about one cell.
-type cellPage struct {
+// cellContent is everything about one cell.
+type cellContent struct {
 	badge
-	ID, Title, Mark, Kind string
+	ID, Title, Mark       string
 	Study, Command        string
-	SimulatedOn           string
+	Simulation            *banner
 	Started               string
 	Why, Promise          string
 	Params                []pair
@@ -67,17 +67,18 @@ type cellPage struct {
 	Environment, Versions []pair
 	SimulatedHow          []string
 	NotProven             []string
-	Words                 words
 }
 
-func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
+func newCellContent(run *result.Run, c *result.Cell, id string) *cellContent {
 	one := *run
 	one.Cells = []result.Cell{*c}
 	one.Skipped, one.Comparisons, one.Noise, one.Summary = nil, nil, nil, nil
 	groups := result.Groups(&one)
 	g := &groups[0]
-	p := &cellPage{badge: cellBadge(c, g.IsFault()), ID: id, Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), c.Repetition), Mark: mark(c.Simulated), Kind: kindOf(&one),
-		SimulatedOn: simulatedOn(run, groups), Study: run.Study, Command: run.Command, Why: c.Why, Promise: c.Promise.Words(), Words: allWords()}
+	p := &cellContent{
+		badge: cellBadge(c, g.IsFault()), ID: id, Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), c.Repetition), Mark: mark(c.Simulated),
+		Simulation: newBanner(kindOf(&one), simulatedOn(run, groups)), Study: run.Study, Command: run.Command, Why: c.Why, Promise: c.Promise.Words(),
+	}
 	p.Started, _ = when(run)
 	for _, name := range sorted(c.Params) {
 		p.Params = append(p.Params, pair{strings.ReplaceAll(name, "_", " "), result.ParamText(c.Params[name])})
@@ -94,9 +95,8 @@ func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
 		p.PhaseLegend, p.Legend = phaseLegend([]faultGroup{f}), fateLegend()
 		p.CCDFs = faultCCDFs(groups)
 	}
-	if p.Parts = partsCharts(groups); len(p.Parts) > 0 {
-		p.PartsLegend = partsLegend(p.Parts)
-	}
+	p.Parts = partsCharts(groups)
+	p.PartsLegend = partsLegend(p.Parts)
 	if p.Fault == nil {
 		p.CCDFs = newCCDFs(p.Title, map[bool]string{true: "commits", false: "operations"}[c.Experiment == "commit"], []*result.Group{g})
 	}
@@ -105,12 +105,4 @@ func newCellPage(run *result.Run, c *result.Cell, id string) *cellPage {
 	p.SimulatedHow, p.NotProven = simulatedHow(&one, groups), append(placeCaveats(run), notProven(&one, groups)...)
 	p.NotProven = slices.Insert(p.NotProven, 0, "This is a single repetition. See the report of the whole run for variance and comparisons.")
 	return p
-}
-
-func eventPairs(events []eventLine) []pair {
-	var out []pair
-	for _, e := range events {
-		out = append(out, pair{e.At, e.What})
-	}
-	return out
 }

@@ -141,3 +141,13 @@ func (p *plot) html(label string) string {
 func svg(s string) template.HTML { return template.HTML(s) }
 
 func esc(s string) string { return template.HTMLEscapeString(s) }
+
+type legendEntry struct {
+	Swatch template.HTML
+	Name   string
+}
+
+// colourKey is a legend entry for the areas of one CSS class.
+func colourKey(class, name string) legendEntry {
+	return legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, class)), name}
+}

@@ -29,10 +29,9 @@ func commitsBy(groups []result.Group) (clients []float64, by map[float64][]*resu
 
 // dotPlot shows the mean latency of every repetition, a row for each group.
 type dotPlot struct {
-	Title string
-	Noise []string // between identical repetitions, each of the widths that the disks have
-	Axis  template.HTML
-	Rows  []dotRow
+	Title, Caption string
+	Axis           template.HTML
+	Bars           []dotRow
 }
 
 type dotRow struct {
@@ -56,6 +55,7 @@ func dotPlots(groups []result.Group, noise []result.Noise) []dotPlot {
 		axis := scale{hi: top * 1.05}
 		ticks := niceTicks(0, axis.hi, 5)
 		d := dotPlot{Title: clientsText(n), Axis: dotAxis(axis, ticks)}
+		var bands []string
 		for _, g := range by[n] {
 			values := g.Values("latency_mean_ms")
 			s, ok := result.SpreadOf(values)
@@ -63,15 +63,29 @@ func dotPlots(groups []result.Group, noise []result.Noise) []dotPlot {
 				continue
 			}
 			band := result.NoiseOf(noise, "commit", "latency_mean_ms", g.Disk())
-			if text := noiseText(band); text != "" && !slices.Contains(d.Noise, text) {
-				d.Noise = append(d.Noise, text)
+			if text := noiseText(band); text != "" && !slices.Contains(bands, text) {
+				bands = append(bands, text)
 			}
-			d.Rows = append(d.Rows, dotRow{Label: onWithSpecials(g), Mark: mark(g.Simulated), Value: result.Figure(s.Median),
+			d.Bars = append(d.Bars, dotRow{Label: onWithSpecials(g), Mark: mark(g.Simulated), Value: result.Figure(s.Median),
 				Track: dotTrack(axis, ticks, values, s.Median, band)})
 		}
+		d.Caption = dotCaption(bands)
 		out = append(out, d)
 	}
 	return out
+}
+
+// dotCaption explains a dot plot. bands are the distinct widths of its noise bands.
+func dotCaption(bands []string) string {
+	caption := "Mean latency of a commit in ms. Each dot is one repetition, the bar their median."
+	if len(bands) == 0 {
+		return caption
+	}
+	widths := strings.Join(bands, ", ")
+	if len(bands) > 1 {
+		widths += " by disk"
+	}
+	return caption + " The grey band is the noise between identical repetitions (" + widths + "). Setups within each other’s band are indistinguishable."
 }
 
 // noiseText is the half-width of the noise, "" where it is not known.
@@ -134,14 +148,7 @@ type ccdf struct {
 	Title string
 	What  string // "commits" or "writes"
 	Chart template.HTML
-	Lines []ccdfLine
-}
-
-type ccdfLine struct {
-	Swatch              template.HTML
-	Label, Mark         string
-	P50, P99, P999, Max string
-	N                   string
+	Table table
 }
 
 // maxCurves is how many curves can be told apart by colour and dash.
@@ -202,15 +209,18 @@ func newCCDF(title, what string, groups []*result.Group, merged []*hdr.Histogram
 	p := &plot{height: 260, x: x, y: y}
 	p.gridY(logTicksDecades(y.lo, 1), rarity)
 	p.gridX(logTicks(x.lo, x.hi), tickText)
-	c := ccdf{Title: title, What: what}
+	c := ccdf{Title: title, What: what, Table: table{Name: "Latency, " + title}}
 	for i, h := range merged {
 		p.path(fmt.Sprintf("curve k%d", i), ccdfPath(p, h))
-		g := groups[i]
-		c.Lines = append(c.Lines, ccdfLine{
-			Swatch: swatch(i),
-			Label:  onWithSpecials(g), Mark: mark(g.Simulated), N: result.Count(float64(h.TotalCount())),
-			P50: histMs(h, 50), P99: histMs(h, 99), P999: histMs(h, 99.9), Max: result.Figure(float64(h.Max()) / 1000),
-		})
+		setup := col("", "Setup").label(onWithSpecials(groups[i])).marked(mark(groups[i].Simulated))
+		setup.Swatch = swatch(i)
+		c.Table.add(
+			setup, col("", what).number(result.Count(float64(h.TotalCount()))),
+			col("", "p50\nms").number(histMs(h, 50)),
+			col("", "p99\nms").number(histMs(h, 99)),
+			col("", "p99.9\nms").number(histMs(h, 99.9)),
+			col("", "slowest\nms").number(result.Figure(float64(h.Max())/1000)),
+		)
 	}
 	c.Chart = svg(p.html("How many " + what + " take longer than a given time, " + title))
 	return c

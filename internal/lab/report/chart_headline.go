@@ -20,10 +20,12 @@ type laneChart struct {
 
 const laneHeight = 44
 
-// LatencyChart draws the table's commit latencies as bars, or returns nil.
-func (h *headline) LatencyChart() *laneChart { return h.latencyChart(func(int) float64 { return 0 }) }
+func (h *headline) drawCharts() {
+	h.LatencyChart, h.WritesChart = h.latencyChart(func(int) float64 { return 0 }), h.writesChart()
+}
 
-// latencyChart outlines a row's published latency below its bar, if that is not 0.
+// latencyChart draws the table's commit latencies as bars, or returns nil.
+// It outlines a row's published latency below its bar, if that is not 0.
 func (h *headline) latencyChart(publishedMs func(row int) float64) *laneChart {
 	const metric = "latency_mean_ms"
 	var axis scale
@@ -112,8 +114,8 @@ func medianCell(g *result.Group) *result.Cell {
 	return cells[len(cells)/2]
 }
 
-// WritesChart draws acknowledged writes over time through the fault, or returns nil.
-func (h *headline) WritesChart() *laneChart {
+// writesChart draws acknowledged writes over time through the fault, or returns nil.
+func (h *headline) writesChart() *laneChart {
 	chart := &laneChart{}
 	var timelines []writeTimeline
 	p := &plot{x: scale{lo: -1, hi: 1}}

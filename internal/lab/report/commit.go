@@ -1,91 +1,139 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// costRow is what a setup costs besides time, over all of its hosts.
-type costRow struct {
-	Setup, Disk, Mark, Clients string
-	CPU, Memory, Space         cellValue
-}
-
-func costRows(groups []result.Group) []costRow {
-	var rows []costRow
+// commitGroups returns the commit groups, ordered by number of clients.
+func commitGroups(groups []result.Group) []*result.Group {
+	var all []*result.Group
 	clients, by := commitsBy(groups)
 	for _, n := range clients {
-		for _, g := range by[n] {
-			_, cpu := g.Spread("cpu_s_per_1000")
-			_, memory := g.Spread("rss_mb")
-			space, onDisk := g.Spread("disk_bytes")
-			if !cpu && !memory && !onDisk {
-				continue
+		all = append(all, by[n]...)
+	}
+	return all
+}
+
+func clientsOf(g *result.Group) float64 {
+	n, _ := result.Number(g.Params["clients"])
+	return n
+}
+
+// severalLoads reports whether commits ran under more than one load, so that the overview omits some.
+func severalLoads(groups []result.Group) bool {
+	all := commitGroups(groups)
+	return slices.ContainsFunc(all, func(g *result.Group) bool { return clientsOf(g) != clientsOf(all[0]) || g.Extra != "" })
+}
+
+// commitTable lists every commit group. Text shows it only if the overview cannot show them all.
+func commitTable(groups []result.Group) table {
+	t := table{Name: "All commit measurements", Class: "wide", Caption: wording{Text: "Commit (medians over repetitions; range in parentheses)"}}
+	for _, g := range commitGroups(groups) {
+		runs := result.Count(float64(len(g.Usable())))
+		if len(g.Usable()) < len(g.Cells) {
+			runs += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
+		}
+		disk, kind := diskAndSpecials(g), mark(g.Simulated)
+		t.add(
+			setupField(g.Setup, disk, kind), diskField(disk, kind),
+			col("clients", "clients").number(result.ParamText(g.Params["clients"])),
+			col("", "runs").number(runs),
+			col("mean ms", "mean\nms").valueAndSpread(figure(g, "latency_mean_ms")),
+			col("p50 ms", "p50\nms").value(figure(g, "latency_p50_ms")),
+			col("p99 ms", "p99\nms").value(figure(g, "latency_p99_ms")),
+			col("", "p99.9\nms").value(figure(g, "latency_p999_ms")),
+			col("tps", "throughput\ntps").value(figure(g, "tps")),
+			col("runs", "").number(runs),
+			col("", "memory\nMB").value(figure(g, "rss_mb")),
+			col("", "CPU, s per\n1,000 commits").value(figure(g, "cpu_s_per_1000")),
+			column{InHTML: true}.verdict(newBadge(g.Verdict(), false)),
+		)
+	}
+	if !severalLoads(groups) {
+		t.TextColumns = nil
+	}
+	return t
+}
+
+// costTable lists the resources that each setup used, summed over its hosts.
+func costTable(groups []result.Group) table {
+	t := table{Name: "Cost", Class: "wide", Caption: wording{
+		Text: "Resource usage (the database on all its hosts, no agents; medians)",
+		HTML: "Totals for all database servers of a setup during the commit measurements, as median and range. Agents are excluded.",
+	}}
+	for _, g := range commitGroups(groups) {
+		_, cpu := g.Spread("cpu_s_per_1000")
+		_, memory := g.Spread("rss_mb")
+		space, onDisk := g.Spread("disk_bytes")
+		if !cpu && !memory && !onDisk {
+			continue
+		}
+		disk, kind := diskAndSpecials(g), mark(g.Simulated)
+		t.add(
+			setupField(g.Setup, disk, kind), diskField(disk, kind),
+			col("clients", "clients").number(result.Count(clientsOf(g))),
+			col("CPU s/1,000", "CPU, s per\n1,000 commits").value(figure(g, "cpu_s_per_1000")),
+			col("memory MB", "memory\nMB").value(figure(g, "rss_mb")),
+			col("on disk MB", "on disk\nMB").value(valueOf(space, onDisk, func(v float64) string { return result.Figure(v / 1e6) })),
+		)
+	}
+	return t
+}
+
+// openLoopTable lists the commit groups that ran at a fixed rate.
+func openLoopTable(groups []result.Group) table {
+	t := table{Name: "Open loop", Class: "wide", Caption: wording{
+		Text: "Open-loop load (response time includes queueing; service time does not)",
+		HTML: "Response time starts when a transaction is scheduled, so it includes queueing. Service time starts when it is sent.",
+	}}
+	for _, g := range commitGroups(groups) {
+		if _, ok := g.Spread("service_mean_ms"); !ok {
+			continue
+		}
+		disk, kind := result.DiskLabel(g.Params), mark(g.Simulated)
+		t.add(
+			setupField(g.Setup, disk, kind), diskField(disk, kind),
+			col("clients", "clients").number(result.Count(clientsOf(g))),
+			col("rate/s", "target\ntps").number(result.ParamText(g.Params["rate"])),
+			col("response ms", "response,\nmean ms").valueAndSpread(figure(g, "latency_mean_ms")),
+			col("p99", "response,\np99 ms").value(figure(g, "latency_p99_ms")),
+			col("service ms", "service,\nmean ms").valueAndSpread(figure(g, "service_mean_ms")),
+			col("p99", "service,\np99 ms").value(figure(g, "service_p99_ms")),
+		)
+	}
+	return t
+}
+
+// commitCellTable lists every repetition of a commit measurement, with its anchor.
+func commitCellTable(groups []result.Group, ids cellIDs) table {
+	t := table{Name: "Every commit measurement", Class: "wide rows"}
+	for _, g := range commitGroups(groups) {
+		for _, c := range g.Cells {
+			var parts []string
+			breakdown, _ := result.CommitBreakdown(&result.Group{Cells: []*result.Cell{c}})
+			for _, p := range breakdown.Parts {
+				parts = append(parts, partText(p.Ms))
 			}
-			rows = append(rows, costRow{Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated), Clients: result.Count(n),
-				CPU: figure(g, "cpu_s_per_1000"), Memory: figure(g, "rss_mb"),
-				Space: valueOf(space, onDisk, func(v float64) string { return result.Figure(v / 1e6) })})
+			title := col("", "Cell").label(fmt.Sprintf("%s, %s, #%d", onWithSpecials(g), clientsText(clientsOf(g)), c.Repetition))
+			title.Link = ids[c]
+			r := t.add(
+				title.marked(mark(c.Simulated)),
+				col("", "mean\nms").number(metricOf(c, "latency_mean_ms")),
+				col("", "p50\nms").number(metricOf(c, "latency_p50_ms")),
+				col("", "p99\nms").number(metricOf(c, "latency_p99_ms")),
+				col("", "tps").number(metricOf(c, "tps")),
+				col("", "parts\nms").number(strings.Join(parts, " + ")),
+				column{InHTML: true}.verdict(cellBadge(c, false)),
+				column{InHTML: true}.words(c.Why).class("why"),
+			)
+			r.ID = ids[c]
 		}
 	}
-	return rows
-}
-
-// openRow is a load on a schedule: what a client waits, from the moment at which
-// its transaction was due, and what the transaction itself took.
-type openRow struct {
-	Setup, Disk, Mark, Clients, Rate string
-	Response, Response99             cellValue
-	Service, Service99               cellValue
-}
-
-func openRows(groups []result.Group) []openRow {
-	var rows []openRow
-	clients, by := commitsBy(groups)
-	for _, n := range clients {
-		for _, g := range by[n] {
-			if _, ok := g.Spread("service_mean_ms"); ok {
-				rows = append(rows, openRow{g.Setup, result.DiskLabel(g.Params), mark(g.Simulated), result.Count(n), result.ParamText(g.Params["rate"]),
-					figure(g, "latency_mean_ms"), figure(g, "latency_p99_ms"), figure(g, "service_mean_ms"), figure(g, "service_p99_ms")})
-			}
-		}
-	}
-	return rows
-}
-
-// commitCell is one repetition of a commit measurement.
-type commitCell struct {
-	badge
-	ID, Title, Mark     string
-	Mean, P50, P99, TPS string
-	Parts               string // flush / replication / rest, "" where they were not measured
-	Why                 string
-}
-
-func commitCells(groups []result.Group, ids cellIDs) []commitCell {
-	var out []commitCell
-	clients, by := commitsBy(groups)
-	for _, n := range clients {
-		for _, g := range by[n] {
-			for _, c := range g.Cells {
-				row := commitCell{badge: cellBadge(c, false), ID: ids[c], Title: fmt.Sprintf("%s, %s, #%d", onWithSpecials(g), clientsText(n), c.Repetition),
-					Mark: mark(c.Simulated), Mean: metricOf(c, "latency_mean_ms"), P50: metricOf(c, "latency_p50_ms"), P99: metricOf(c, "latency_p99_ms"), TPS: metricOf(c, "tps"), Why: c.Why}
-				one := result.Group{Cells: []*result.Cell{c}}
-				if m, ok := result.CommitBreakdown(&one); ok {
-					for i, p := range m.Parts {
-						if i > 0 {
-							row.Parts += " + "
-						}
-						row.Parts += partText(p.Ms)
-					}
-				}
-				out = append(out, row)
-			}
-		}
-	}
-	return out
+	return t
 }
 
 func metricOf(c *result.Cell, name string) string {
@@ -93,43 +141,4 @@ func metricOf(c *result.Cell, name string) string {
 		return result.Figure(v)
 	}
 	return "–"
-}
-
-// commitRow is one commit group in figures.
-type commitRow struct {
-	badge
-	Setup, Disk, Mark, Clients string
-	Mean, P50, P99, P999, TPS  cellValue
-	RSS, CPU                   cellValue
-	Runs                       string
-	clients                    float64
-	variant                    string
-}
-
-// commitRows lists every commit group, by number of clients.
-func commitRows(groups []result.Group) []commitRow {
-	var rows []commitRow
-	for i := range groups {
-		g := &groups[i]
-		if g.Experiment != "commit" {
-			continue
-		}
-		runs := result.Count(float64(len(g.Usable())))
-		if len(g.Usable()) < len(g.Cells) {
-			runs += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
-		}
-		clients, _ := result.Number(g.Params["clients"])
-		rows = append(rows, commitRow{clients: clients, variant: g.Extra,
-			badge: newBadge(g.Verdict(), false), Setup: g.Setup, Disk: diskAndSpecials(g), Mark: mark(g.Simulated),
-			Clients: result.ParamText(g.Params["clients"]), Runs: runs,
-			Mean: figure(g, "latency_mean_ms"), P50: figure(g, "latency_p50_ms"), P99: figure(g, "latency_p99_ms"), P999: figure(g, "latency_p999_ms"),
-			TPS: figure(g, "tps"), RSS: figure(g, "rss_mb"), CPU: figure(g, "cpu_s_per_1000"),
-		})
-	}
-	slices.SortStableFunc(rows, func(a, b commitRow) int { return cmp.Compare(a.clients, b.clients) })
-	return rows
-}
-
-func severalLoads(rows []commitRow) bool {
-	return slices.ContainsFunc(rows, func(r commitRow) bool { return r.clients != rows[0].clients || r.variant != "" })
 }

@@ -10,81 +10,105 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// page is everything that either report shows, in the order in which it shows it.
-type page struct {
-	Study, Command, Seed    string
-	Started, Took           string
-	Warnings                []string // what a reader must know before any figure
-	Headline                *headline
-	Archive                 []archiveTable
-	Cells                   string
-	Kind                    string // "simulated", "real" or "mixed"
-	Empty                   bool
-	SelftestEnd             string
-	Tally                   []tally
-	Verdicts                []verdict
-	Attention               []attention
-	Overview                overview
-	Commits                 []commitRow // every number of clients, when there is more than one
-	Faults                  []faultRow  // every fault group, when a setup has more than one
-	Others                  []grid
-	Modes                   []grid
-	Reproduction            *reproduction // nil unless the study repeats a publication
-	Timelines               []grid
-	Place, SimulatedOn      string
-	RoundTrips              []roundTripRow
-	Ladders                 []ladder
-	Comparisons             []comparisonRow
-	MainComparisons         comparisonTable
-	MoreComparisons         *comparisonTable // nil when the first table has them all
-	Noise                   []string
-	Published               []publishedRow
-	Sources                 []published.Source
-	Dots                    []dotPlot
-	Parts                   []partsChart
-	PartsLegend             []legendEntry
-	Storage                 *storageSection // nil where no study of storage ran
-	DiskCharts              []diskChart
-	Costs                   []costRow
-	OpenLoops               []openRow
-	CommitCells             []commitCell // every repetition, with its anchor
-	PhaseLegend             []legendEntry
-	CCDFs, FaultCCDFs       []ccdf
-	Groups                  []faultGroup
-	Legend                  []legendEntry // of the strips of ids
-	Environment, Versions   []pair
-	Skipped                 []result.Skipped
-	ManualNote              string
-	SimulatedHow, NotProven []string
+// content is everything that a report says about a run, as plain data. Empty parts are not shown.
+// outline.go orders the parts for text, and page.gohtml for HTML.
+type content struct {
+	// Set by newSummary, which is all that the short answer needs.
+	Study, Command, Seed string
+	Started, Took, Cells string
+	Simulation           *banner
+	Place                string
+	Warnings             []string      // what a reader must know before any figure
+	Reproduction         *reproduction // replaces the headline if the study repeats a publication
+	Headline             *headline
+	Archive              []archiveTable
+	NoResults            string
+	Verdicts             []verdict
+	Tally                []tally
+	SelftestEnd          string
 
-	textOthers []grid // Others without the storage experiments, which have too many metrics
+	// Details in both forms.
+	ManualNote                     string
+	Attention                      []attention
+	Overview                       overview
+	Ratios                         *ratioSection
+	Commits, Costs, OpenLoops      table
+	Parts                          []partsChart
+	Storage                        *storageSection
+	DiskCharts                     []diskChart
+	Faults                         table
+	Groups                         []faultGroup
+	Modes, Timelines               []table
+	Ladders                        []ladder
+	RoundTrips, Published          table
+	Sources                        []pair // reference and description
+	Environment, Versions, Skipped []pair
+	SimulatedHow, NotProven        []string
+
+	// Details only in text.
+	Recoveries []string // HTML states them per group
+	TextOthers []table  // Others without the storage experiments, which have too many metrics
+
+	// Details only in HTML.
+	Others                           []table
+	Dots                             []dotPlot
+	CCDFs, FaultCCDFs                []ccdf
+	CommitCells                      table
+	PartsLegend, PhaseLegend, Legend []legendEntry // Legend explains the strips of ids
+	BadgeLegend                      []verdict
 }
 
-// newSummaryPage fills in what the short answer needs.
-func newSummaryPage(run *result.Run, groups []result.Group) *page {
-	p := &page{
-		Study: run.Study, Command: run.Command, Seed: fmt.Sprint(run.Seed), Headline: newHeadline(run, groups),
-		Cells: cellsText(run), Empty: len(run.Cells) == 0, Skipped: run.Skipped,
-		Kind: kindOf(run), Archive: archiveTables(groups),
-		Place: placeLine(run), SimulatedOn: simulatedOn(run, groups), Warnings: placeCaveats(run), Timelines: timelines(groups),
+// wording is a statement that the two forms word differently. A form whose wording is empty omits it.
+type wording struct{ Text, HTML string }
+
+// banner says that figures are simulated.
+type banner struct {
+	Lead  string
+	Rest  wording
+	Mixed bool // some figures are real
+}
+
+// newBanner returns nil if all figures are real. kind is the result of kindOf.
+func newBanner(kind, simulatedOn string) *banner {
+	switch kind {
+	case "simulated":
+		return &banner{Lead: "All figures are simulated:", Rest: wording{simulatedOn + ".", simulatedOn + "."}}
+	case "mixed":
+		rest := wording{Text: "Simulated rows are marked ~.", HTML: "Each row is marked."}
+		return &banner{Lead: "Some figures of this run are simulated, others are real.", Rest: rest, Mixed: true}
+	}
+	return nil
+}
+
+// newSummary fills in what the short answer needs.
+func newSummary(run *result.Run, groups []result.Group) *content {
+	kind := kindOf(run)
+	mixed := kind == "mixed"
+	c := &content{
+		Study: run.Study, Command: run.Command, Seed: fmt.Sprint(run.Seed), Cells: cellsText(run),
+		Simulation: newBanner(kind, simulatedOn(run, groups)), Place: placeLine(run), Warnings: placeCaveats(run),
+		Headline: newHeadline(run, groups, mixed), Archive: archiveTables(groups, mixed),
+	}
+	if len(run.Cells) == 0 {
+		c.NoResults = "No cell has finished, so there are no results."
 	}
 	if reproducesPublication(run) {
-		p.Reproduction, p.Modes = newReproduction(run, groups, p.Headline), modeGrids(groups)
+		c.Reproduction = newReproduction(run, groups, c.Headline, mixed)
 	}
-	p.Started, p.Took = when(run)
+	c.Started, c.Took = when(run)
 	if run.Finished == "" {
-		p.Warnings = append(p.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
+		c.Warnings = append(c.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
 	}
 	if factsOf(groups).processKill {
-		p.Warnings = append(p.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
+		c.Warnings = append(c.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
 	}
-	p.Warnings = append(p.Warnings, failedTransactions(groups)...)
-	if line := selftestLine(run); line != "" && p.Reproduction == nil { // its conclusion names the controls
-		p.Warnings = append(p.Warnings, line)
+	c.Warnings = append(c.Warnings, failedTransactions(groups)...)
+	if line := selftestLine(run); line != "" && c.Reproduction == nil { // its conclusion names the controls
+		c.Warnings = append(c.Warnings, line)
 	}
-	p.SelftestEnd = selftestEnd(run)
-	p.verdicts(run, groups)
-	return p
+	c.SelftestEnd = selftestEnd(run)
+	c.addVerdicts(run, groups)
+	return c
 }
 
 // failedTransactions warns once for each of the user's scripts of which 1 % or more failed in some cell.
@@ -109,48 +133,56 @@ func failedTransactions(groups []result.Group) (warnings []string) {
 	return warnings
 }
 
-func newPage(run *result.Run) *page {
+// newContent builds the full report of a run.
+func newContent(run *result.Run) *content {
 	groups := result.Groups(run)
 	ids := newCellIDs(groups)
-	p := newSummaryPage(run, groups)
-	p.attention(groups, ids)
-	p.Overview = newOverview(groups)
-	p.Commits = commitRows(groups)
-	p.Faults = faultRows(groups)
-	p.Others = metricGrids(groups, ids, func(*result.Group) bool { return true })
-	p.textOthers = metricGrids(groups, ids, func(g *result.Group) bool { return !isStorage(g.Experiment) })
-	p.RoundTrips = roundTripRows(groups, ids)
-	p.Ladders = ladders(groups, ids)
-	p.Comparisons = comparisonRows(run)
-	p.Noise = noiseLines(run)
-	p.Published, p.Sources = publishedFor(groups, p.Comparisons)
-	main, more := splitComparisons(p.Comparisons)
-	if p.MainComparisons = main; len(more.Rows) > 0 {
-		p.MoreComparisons = &more
+	c := newSummary(run, groups)
+	if c.Reproduction != nil {
+		c.Reproduction.drawCharts()
+	} else {
+		c.Headline.drawCharts()
 	}
-	p.Dots = dotPlots(groups, run.Noise)
-	if p.Parts = partsCharts(groups); len(p.Parts) > 0 {
-		p.PartsLegend = partsLegend(p.Parts)
-	}
-	p.Storage = newStorageSection(run, groups)
-	if p.Storage != nil && len(p.Storage.Comparisons) > 0 && !slices.ContainsFunc(p.Sources, func(s published.Source) bool { return s.Ref == "N" }) {
-		p.Sources = append(p.Sources, sourcesOf(map[string]bool{"N": true})...)
-	}
-	p.DiskCharts = diskCharts(groups)
-	p.Costs, p.OpenLoops = costRows(groups), openRows(groups)
-	p.CommitCells = commitCells(groups, ids)
-	p.CCDFs, p.FaultCCDFs = ccdfs(groups), faultCCDFs(groups)
-	p.Groups = faultGroups(run, groups, ids)
-	p.PhaseLegend = phaseLegend(p.Groups)
-	p.Legend = fateLegend()
-	p.Environment = environment(run)
-	p.Versions = versions(run)
 	if factsOf(groups).operator {
-		p.ManualNote = manualNote
+		c.ManualNote = manualNote
 	}
-	p.SimulatedHow = simulatedHow(run, groups)
-	p.NotProven = notProven(run, groups)
-	return p
+	c.addAttention(groups, ids)
+	c.Overview, c.BadgeLegend = newOverview(groups), badgeLegend()
+
+	if reproducesPublication(run) {
+		c.Modes = gridTables(modeGrids(groups))
+	}
+	c.Commits, c.CommitCells = commitTable(groups), commitCellTable(groups, ids)
+	c.Costs, c.OpenLoops = costTable(groups), openLoopTable(groups)
+	c.Dots, c.CCDFs = dotPlots(groups, run.Noise), ccdfs(groups)
+	c.Parts = partsCharts(groups)
+	c.PartsLegend = partsLegend(c.Parts)
+	c.Storage, c.DiskCharts = newStorageSection(run, groups), diskCharts(groups)
+	c.Ladders, c.RoundTrips = ladders(groups, ids), roundTripTable(groups, ids)
+	c.Others = gridTables(metricGrids(groups, ids, func(*result.Group) bool { return true }))
+	c.TextOthers = gridTables(metricGrids(groups, ids, func(g *result.Group) bool { return !isStorage(g.Experiment) }))
+
+	c.Faults, c.Timelines, c.FaultCCDFs = faultTable(groups), gridTables(timelines(groups)), faultCCDFs(groups)
+	c.Groups = faultGroups(run, groups, ids)
+	c.Recoveries, c.PhaseLegend, c.Legend = recoverySentences(c.Groups), phaseLegend(c.Groups), fateLegend()
+
+	comparisons := comparisonRows(run)
+	figures, sources := publishedFor(groups, comparisons)
+	c.Ratios, c.Published = newRatioSection(run, comparisons), publishedTable(figures)
+	comparesDisks := c.Storage != nil && len(c.Storage.Comparisons) > 0
+	if comparesDisks && !slices.ContainsFunc(sources, func(s published.Source) bool { return s.Ref == storageSource }) {
+		sources = append(sources, sourcesOf(map[string]bool{storageSource: true})...)
+	}
+	for _, s := range sources {
+		c.Sources = append(c.Sources, pair{s.Ref, s.Title + ": " + s.Machine + "."})
+	}
+
+	c.Environment, c.Versions = environment(run), versions(run)
+	for _, s := range run.Skipped {
+		c.Skipped = append(c.Skipped, pair{s.Cell, s.Why})
+	}
+	c.SimulatedHow, c.NotProven = simulatedHow(run, groups), notProven(run, groups)
+	return c
 }
 
 // kindOf tells whether the run's numbers are simulated, real, or some of both.

@@ -11,17 +11,15 @@ import (
 
 // diskComparison sets two disks side by side under one load, with the published figures in columns of their own.
 type diskComparison struct {
-	Title, Conclusion string
-	Disks             [2]string
-	Published         bool // the load is the published one
-	Rows              []diskRow
+	table
+	Conclusion string
+	Published  bool // the load is the published one
+
+	disks [2]string
 }
 
-type diskRow struct {
-	What            string
-	Part            bool // of the latency in the row above
-	Ours, Published [2]string
-}
+// storageSource is the reference of the published disk comparison.
+const storageSource = "N"
 
 // diskPair returns the same setup on a local disk and on a volume, or on the only two disks of the study.
 func diskPair(groups []*result.Group) (pair [2]*result.Group, ok bool) {
@@ -51,8 +49,11 @@ func newDiskComparison(groups []*result.Group, seed uint64) (c diskComparison, o
 	}
 	fast, slow := published.NVMe, published.GP3
 	c.Published = result.ParamText(pair[0].Params["script"]) == ""
+	for i, g := range pair {
+		c.disks[i] = result.DiskLabel(g.Params) + tilde(mark(g.Simulated))
+	}
 	row := func(what, metric string, theirs ...float64) {
-		c.add(what, false, [2]string{figure(pair[0], metric).Main, figure(pair[1], metric).Main}, theirs...)
+		c.addRow(what, false, [2]string{figure(pair[0], metric).Main, figure(pair[1], metric).Main}, theirs...)
 	}
 	var metric, claim string
 	var publishedRatio float64
@@ -75,9 +76,7 @@ func newDiskComparison(groups []*result.Group, seed uint64) (c diskComparison, o
 		return c, false
 	}
 	c.Title += ", " + loadOf(pair[0])
-	for i, g := range pair {
-		c.Disks[i] = result.DiskLabel(g.Params) + tilde(mark(g.Simulated))
-	}
+	c.Name, c.Caption.Text = c.Title, c.Title
 	c.Conclusion = fmt.Sprintf(claim, pair[0].Disk(), result.Figure(ratio.Point), pair[1].Disk()) + intervalText(ratio) + "."
 	if c.Published {
 		c.Conclusion += fmt.Sprintf(" Published: %.2f times.", publishedRatio)
@@ -92,15 +91,24 @@ func intervalText(r result.Ratio) string {
 	return fmt.Sprintf(" (95 %% interval %s–%s, %d repetitions)", result.Figure(r.Lo), result.Figure(r.Hi), r.N)
 }
 
-func (c *diskComparison) add(what string, part bool, ours [2]string, theirs ...float64) {
-	row := diskRow{What: what, Part: part, Ours: ours, Published: [2]string{notMeasured, notMeasured}}
+// addRow adds one figure of both disks. If part is set, it is a component of the latency above it.
+func (c *diskComparison) addRow(what string, part bool, ours [2]string, theirs ...float64) {
+	figures := [2]string{notMeasured, notMeasured}
 	for i, v := range theirs {
-		row.Published[i] = fmt.Sprintf("%.3g", v)
+		figures[i] = fmt.Sprintf("%.3g", v)
 		if v >= 1000 {
-			row.Published[i] = result.Count(v)
+			figures[i] = result.Count(v)
 		}
 	}
-	c.Rows = append(c.Rows, row)
+	label := column{InText: true, InHTML: true, HTMLTitle: []string{"What"}}.label(what)
+	if part {
+		label.Text, label.IsLabel, label.Indent = "- "+what, false, true
+	}
+	c.add(
+		label, namedCol(c.disks[0]).number(ours[0]), namedCol(c.disks[1]).number(ours[1]),
+		namedCol("published NVMe").number(figures[0]).published().when(c.Published),
+		namedCol("published gp3").number(figures[1]).published().when(c.Published),
+	)
 }
 
 func (c *diskComparison) addLatency(pair [2]*result.Group) {
@@ -118,22 +126,19 @@ func (c *diskComparison) addLatency(pair [2]*result.Group) {
 	if pair[0].Params["readers"] != nil {
 		what = "latency of updates and reads, ms"
 	}
-	c.add(what, false, [2]string{partValue(first.Total).Main, partValue(second.Total).Main}, fast.Latency, slow.Latency)
+	c.addRow(what, false, [2]string{partValue(first.Total).Main, partValue(second.Total).Main}, fast.Latency, slow.Latency)
 	for _, p := range first.Parts {
-		other := notMeasured
-		if i := slices.IndexFunc(second.Parts, func(o result.Part) bool { return o.Name == p.Name }); i >= 0 {
-			other = partValue(second.Parts[i]).Main
-		}
+		other := groupBreakdown{Breakdown: second}.part(p.Name, notMeasured).Main
 		name := p.Name
 		if name == result.PartLocks {
 			name = "locks" // here with the lightweight ones
 		}
-		c.add(name, true, [2]string{partValue(p).Main, other}, theirs[p.Name]...)
+		c.addRow(name, true, [2]string{partValue(p).Main, other}, theirs[p.Name]...)
 	}
 }
 
 // diskSource says where the published columns come from.
 func diskSource() string {
-	s := sourcesOf(map[string]bool{"N": true})[0]
+	s := sourcesOf(map[string]bool{storageSource: true})[0]
 	return "Published: " + s.Title + ", with 16 CPUs and 482 GiB of data. Its latency is a median, and ours is a mean."
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"html/template"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -19,10 +20,10 @@ type faultGroup struct {
 	Top                       string // of the charts' height
 	From, To                  string // of the charts' time
 	Chart                     template.HTML
-	Phases                    []phase
+	Phases                    table
 	Courses                   *courses // nil where nothing of them was measured
-	Recovery                  []string
-	Evidence                  string
+	Recovery, Evidence        string
+	CellCount                 string
 	Cells                     []faultCell
 	Open                      bool
 	Fault                     string
@@ -35,13 +36,9 @@ type faultCell struct {
 	ID, Title, Why    string
 	Chart, Strip      template.HTML
 	Bars              []phaseBar
-	Fates             []string
-	Line              string
-	Events            []eventLine
-	More              []pair
+	Fates, Line       string
+	Events, More      []pair
 }
-
-type eventLine struct{ At, What string }
 
 // maxRecoveries is how many ways of coming back are spelled out for a group.
 const maxRecoveries = 3
@@ -84,14 +81,21 @@ func faultGroups(run *result.Run, groups []result.Group, ids cellIDs) []faultGro
 
 func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) faultGroup {
 	one, _ := result.FaultNoun(g.Fault(), g.Experiment)
-	f := faultGroup{badge: groupBadge(g), ID: groupID(g), Title: result.On(g.Setup, g.Params) + ": " + one,
-		Mark: mark(g.Simulated), Base: result.On(g.Setup, g.Params), Sentence: sentence, Phases: phases(g), Open: len(g.Cells) <= openUpTo && !brief, Fault: one, Scripted: g.WaitsForOperator()}
+	base, events := result.On(g.Setup, g.Params), phases(g)
+	f := faultGroup{
+		badge: groupBadge(g), ID: groupID(g), Title: base + ": " + one, Mark: mark(g.Simulated), Base: base, Fault: one,
+		Sentence: sentence, Scripted: g.WaitsForOperator(), Phases: phaseTable(events),
+		CellCount: fmt.Sprintf("%d cells", len(g.Cells)), Open: len(g.Cells) <= openUpTo && !brief,
+	}
+	if len(g.Cells) == 1 {
+		f.CellCount = "1 cell"
+	}
 	if c := g.Conditions(); c != "" {
 		f.Title += ", " + c
 	}
 	s, ok := spanOf(g.Cells)
 	if ok {
-		f.Chart = secondsChart(g, s, f.Phases)
+		f.Chart = secondsChart(g, s, events)
 		f.Top, f.From, f.To = tickText(s.top), signed(s.from)+" s", signed(s.to)+" s"
 	}
 	course, courseScale := newCourses(g)
@@ -112,12 +116,23 @@ func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) fa
 		}
 		f.Cells = append(f.Cells, newFaultCell(c, ids[c], s, ok, courseScale, brief))
 	}
-	f.Recovery = sorted(recoveries)
-	if n := len(f.Recovery); n > maxRecoveries {
-		f.Recovery = append(f.Recovery[:maxRecoveries], fmt.Sprintf("and %d more, listed per cell", n-maxRecoveries))
+	ways := sorted(recoveries)
+	if n := len(ways); n > maxRecoveries {
+		ways = append(ways[:maxRecoveries], fmt.Sprintf("and %d more, listed per cell", n-maxRecoveries))
 	}
-	f.Evidence = strings.Join(sorted(evidence), "; ")
+	f.Recovery, f.Evidence = strings.Join(ways, "; "), strings.Join(sorted(evidence), "; ")
 	return f
+}
+
+func phaseTable(phases []phase) table {
+	t := table{Name: "Events", Class: "phases"}
+	for _, p := range phases {
+		t.add(
+			col("", "#").number(fmt.Sprint(p.Number)), col("", "Event").words(p.What),
+			col("", "at, median").number(p.At), col("", "range").number(p.Range), col("", "count").number(fmt.Sprint(p.Cells)),
+		)
+	}
+	return t
 }
 
 func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale, brief bool) faultCell {
@@ -129,7 +144,8 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 		}
 		f.Chart = miniChart(c, s, ticks)
 	}
-	f.Strip, f.Fates = idStrip(c.IDs)
+	strip, counts := idStrip(c.IDs)
+	f.Strip, f.Fates = strip, strings.Join(counts, " · ")
 	f.Bars = phaseBars(c)
 	for i := range f.Bars {
 		f.Bars[i].draw(course, 8)
@@ -151,7 +167,7 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 		if e.UntilMs > e.AtMs {
 			at += " to " + seconds(e.UntilMs)
 		}
-		f.Events = append(f.Events, eventLine{at, e.What})
+		f.Events = append(f.Events, pair{at, e.What})
 	}
 	if brief && c.Verdict == result.Held && len(f.Bars) > 0 {
 		f.Events = nil // its course says what came when
@@ -244,13 +260,61 @@ func timesValue(t result.Times, ok bool) cellValue {
 	return valueOf(t.Spread, ok, func(v float64) string { return t.Text(v, result.Count) })
 }
 
-// faultRows lists every fault group.
-func faultRows(groups []result.Group) []faultRow {
-	var rows []faultRow
+// faultTable lists every fault group.
+func faultTable(groups []result.Group) table {
+	t := table{Name: "Faults by group", Class: "wide", Caption: wording{
+		Text: "Writes in each kind of fault (unknown: the client got no answer; gap: the longest time without a write)",
+		HTML: "Counts are totals; times are medians with their range. The longest gap can start before the fault if replication was cut first. " +
+			"≥ marks an outage that outlasted the load. A ghost is a refused write that is present; a phantom is a row that was never sent.",
+	}}
 	for i := range groups {
-		if groups[i].IsFault() {
-			rows = append(rows, newFaultRow(&groups[i]))
+		if !groups[i].IsFault() {
+			continue
+		}
+		r := newFaultRow(&groups[i])
+		fault := col("fault", "Fault").words(r.Fault).small(r.Conditions).class("cond")
+		if r.Conditions != "" {
+			fault.Text += ", " + r.Conditions
+		}
+		t.add(
+			col("setup", "Setup").label(r.Setup).small(r.Disk+", "+r.Mark), diskField(r.Disk, r.Mark), fault,
+			col("faults", "faults").number(r.Cuts),
+			col("", "acked").number(r.Acked),
+			col("lost", "lost").loss(r.Lost, r.LostClass),
+			col("unknown", "outcome\nunknown").number(r.Unknown),
+			col("refused", "refused").number(r.Refused),
+			col("extra rows", "unexpected\nrows").words(r.Unexpected),
+			col("", "down after\nfault, ms").value(r.Outage),
+			col("gap ms", "longest\ngap, ms").value(r.Gap).leftInText(),
+			col("", "allowed\nloss").words(r.Promise).class("keep"),
+			col("", "Verdict").verdict(r.badge),
+		)
+	}
+	return t
+}
+
+// recoverySentences states each way of recovering once, with its evidence level and the setups that used it.
+func recoverySentences(groups []faultGroup) (sentences []string) {
+	setups := map[string][]string{}
+	var ways []string
+	for _, g := range groups {
+		way := g.Recovery
+		if g.Evidence != "" {
+			way += " (evidence: " + g.Evidence + ")"
+		}
+		way = strings.TrimSpace(way)
+		if way == "" {
+			continue
+		}
+		if setups[way] == nil {
+			ways = append(ways, way)
+		}
+		if !slices.Contains(setups[way], g.Base) {
+			setups[way] = append(setups[way], g.Base)
 		}
 	}
-	return rows
+	for _, way := range ways {
+		sentences = append(sentences, strings.Join(setups[way], ", ")+": recovery: "+way)
+	}
+	return sentences
 }

@@ -11,6 +11,7 @@ import (
 type ladder struct {
 	Title, Mark string
 	Where       string // whose host it was measured on
+	Table       table
 	Calls       []string
 	Rows        []ladderRow
 }
@@ -24,10 +25,10 @@ type ladderRow struct {
 }
 
 type ladderCell struct {
-	P50, P99, Mean string
-	Bar            float64  // length in rem, barRem for the ladder's slowest p50
-	IDs            []string // anchors of its repetitions
-	Bad            badge    // set when the figure discarded as invalid
+	P50, P99 string
+	Bar      float64  // length in rem, barRem for the ladder's slowest p50
+	IDs      []string // anchors of its repetitions
+	Bad      badge    // set when the figure discarded as invalid
 }
 
 func ladders(groups []result.Group, ids cellIDs) []ladder {
@@ -67,7 +68,7 @@ func newLadder(groups []*result.Group, ids cellIDs) ladder {
 			continue
 		}
 		cell.P50, cell.Bar = result.Figure(s.Median), round1(barRem*s.Median/max(slowest, 1e-9))
-		cell.P99, cell.Mean = figure(g, "p99_ms").Main, figure(g, "mean_ms").Main
+		cell.P99 = figure(g, "p99_ms").Main
 	}
 	slices.SortStableFunc(l.Rows, func(a, b ladderRow) int {
 		if d := rank(patternOrder, a.Pattern) - rank(patternOrder, b.Pattern); d != 0 {
@@ -75,7 +76,27 @@ func newLadder(groups []*result.Group, ids cellIDs) ladder {
 		}
 		return strings.Compare(a.IO, b.IO)
 	})
+	l.Table = table{Name: "Flush latency of " + l.Title, Class: "wide"}
+	for _, r := range l.Rows {
+		fields := []field{col("pattern", "Pattern").label(r.Pattern), col("I/O", "I/O").words(r.IO)}
+		for i, c := range r.Cells {
+			fields = append(fields, c.field(l.Calls[i]))
+		}
+		l.Table.add(fields...)
+	}
 	return l
+}
+
+func (c ladderCell) field(call string) field {
+	f := namedCol(call).number(notMeasured)
+	f.HTMLTitle, f.Anchors = []string{call, "ms"}, c.IDs
+	switch {
+	case c.P50 != "":
+		f.Text, f.Main, f.Small, f.BarRem = c.P50+" ("+c.P99+")", c.P50, c.P99, &c.Bar
+	case c.Bad.Word != "":
+		f.Text, f.Main, f.Badge = c.Bad.label(), "", &c.Bad
+	}
+	return f
 }
 
 var (
@@ -107,18 +128,18 @@ func (l *ladder) row(pattern, io string) *ladderRow {
 	return &l.Rows[len(l.Rows)-1]
 }
 
-type roundTripRow struct {
-	IDs          []string
-	Title, Mark  string
-	TCP, Select1 cellValue
-}
-
-func roundTripRows(groups []result.Group, ids cellIDs) []roundTripRow {
-	var rows []roundTripRow
+func roundTripTable(groups []result.Group, ids cellIDs) table {
+	t := table{Name: "Round trips", Caption: wording{Text: "Round trip, p50"}}
 	for i := range groups {
 		if g := &groups[i]; g.Experiment == "round-trip" {
-			rows = append(rows, roundTripRow{ids.of(g), result.On(g.Setup, g.Params), mark(g.Simulated), figure(g, "tcp_p50_ms"), figure(g, "select1_p50_ms")})
+			setup := col("setup", "Setup").label(result.On(g.Setup, g.Params)).marked(mark(g.Simulated))
+			setup.Anchors = ids.of(g)
+			t.add(
+				setup,
+				col("TCP ms", "TCP p50\nms").value(figure(g, "tcp_p50_ms")),
+				col("SELECT 1 ms", "SELECT 1 p50\nms").value(figure(g, "select1_p50_ms")),
+			)
 		}
 	}
-	return rows
+	return t
 }

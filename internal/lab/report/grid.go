@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -19,6 +20,30 @@ type gridRow struct {
 	IDs         []string // anchors of the row's cells
 	Label, Mark string
 	Values      []cellValue
+}
+
+func gridTables(grids []grid) []table {
+	var tables []table
+	for _, g := range grids {
+		t := table{Title: g.Title, Name: cmp.Or(g.Title, "More metrics"), Class: "wide", Caption: wording{Text: g.Title}}
+		if g.Note != "" {
+			t.Caption = wording{Text: g.Title + " (" + g.Note + ")", HTML: "Values are " + g.Note + "."}
+		}
+		for _, r := range g.Rows {
+			fields := []field{col("setup", "Setup").label(r.Label).marked(r.Mark)}
+			fields[0].Anchors = r.IDs
+			for i, v := range r.Values {
+				f := namedCol(g.Columns[i]).value(v)
+				if v.Spread != "" {
+					f.Text += "\n(" + v.Spread + ")"
+				}
+				fields = append(fields, f)
+			}
+			t.add(fields...)
+		}
+		tables = append(tables, t)
+	}
+	return tables
 }
 
 // groupLabel names a group among others of its experiment.
@@ -102,7 +127,7 @@ func (t *grid) addVerdicts(groups []*result.Group, ids cellIDs) {
 	for i, g := range groups {
 		b := groupBadge(g)
 		t.Rows[i].IDs = ids.of(g)
-		t.Rows[i].Values = append(t.Rows[i].Values, cellValue{Main: b.Symbol + " " + b.Word})
+		t.Rows[i].Values = append(t.Rows[i].Values, cellValue{Main: b.label()})
 	}
 }
 

@@ -9,10 +9,12 @@ import (
 
 // headline is the short answer: one table, one conclusion and the notes needed to read them.
 type headline struct {
-	Rows                []headlineRow
-	HasCommit, HasFault bool
-	Conclusion          string
-	Notes               []string
+	Rows                      []headlineRow
+	HasCommit, HasFault       bool
+	Conclusion                string
+	Notes                     []string
+	Table                     table
+	LatencyChart, WritesChart *laneChart // set by drawCharts; may be nil
 
 	// hideScripted is set when a setup recovers automatically. The times of scripted
 	// recoveries are then left to the detailed sections.
@@ -52,7 +54,7 @@ var demoNames = map[string]struct{ label, name string }{
 	"holdfast":               {"holdfast cluster, 3 nodes", "the holdfast cluster"},
 }
 
-func newHeadline(run *result.Run, groups []result.Group) *headline {
+func newHeadline(run *result.Run, groups []result.Group, mixed bool) *headline {
 	h := &headline{}
 	groups = slices.DeleteFunc(slices.Clone(groups), isArchiveGroup) // they have their own tables
 	clients, _ := fewestClients(groups)
@@ -72,9 +74,32 @@ func newHeadline(run *result.Run, groups []result.Group) *headline {
 	}
 	for i := range h.Rows {
 		h.Rows[i].format(h.hideScripted)
+		h.addTableRow(&h.Rows[i], mixed)
 	}
 	h.Conclusion, h.Notes = h.conclusion(run), h.notes()
 	return h
+}
+
+func (h *headline) addTableRow(r *headlineRow, mixed bool) {
+	detail := r.Mark
+	if r.ID != r.Label {
+		detail = r.ID + ", " + r.Mark
+	}
+	h.Table.add(
+		col("setup", "Setup").label(r.Label).small(detail).inText(r.Label+tildeIfMixed(r.Mark, mixed)),
+		col("commit latency", "Commit latency").number(r.Latency).when(h.HasCommit),
+		col("throughput", "Throughput").number(r.Throughput).when(h.HasCommit),
+		col("writes lost", "Writes lost").loss(r.Lost, r.lossClass()).when(h.HasFault),
+		col("downtime", "Downtime").number(r.Downtime).when(h.HasFault),
+		col("recovery", "Recovery").number(r.Recovery).when(h.HasFault),
+	)
+}
+
+func (r *headlineRow) lossClass() string {
+	if r.Lossy {
+		return "some bad"
+	}
+	return ""
 }
 
 // timedFaults selects faults whose downtimes are comparable: power cuts if the run

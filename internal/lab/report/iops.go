@@ -10,20 +10,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// diskChart is what one disk did while transactions ran on it.
+// diskChart shows the IOPS of one disk during the loads that ran on it.
 type diskChart struct {
-	Disk, Mark string
-	Cap        string // operations a second, "" for none
-	Chart      template.HTML
-	Lines      []diskLine
-}
-
-type diskLine struct {
-	Swatch         template.HTML
-	Label          string
-	Mean, Most     string
-	Share, Flushes string // of the cap; flushes a second
-
+	Disk, Mark, Caption string
+	Chart               template.HTML
+	Table               table // text joins those of all disks
 }
 
 // diskCharts draw the groups that carry the disk's own counters, by disk.
@@ -67,6 +58,7 @@ func diskLabel(g *result.Group) string {
 
 func newDiskChart(name, kind string, groups []*result.Group) diskChart {
 	d := diskChart{Disk: name, Mark: kind}
+	d.Table = table{Name: "Operations of " + name, Caption: wording{Text: "IOPS of the primary's disk, from its counters"}}
 	limit, top, last := 0.0, 0.0, 1.0
 	var curves [][]float64
 	var spans []span
@@ -86,13 +78,16 @@ func newDiskChart(name, kind string, groups []*result.Group) diskChart {
 	p.gridX(niceTicks(0, last, 6), tickText)
 	for i, g := range groups {
 		p.path(fmt.Sprintf("curve k%d", i), stepPath(p, spans[i], curves[i]))
-		d.Lines = append(d.Lines, newDiskLine(g, i, limit))
+		d.addRow(g, i, limit)
 	}
+	capNote := "It has no cap."
 	if limit > 0 {
-		d.Cap = result.Count(limit)
+		capNote = "The dashed line is the cap of " + result.Count(limit) + " IOPS."
 		y := num(p.yPixel(limit))
-		fmt.Fprintf(&p.over, `<line class="limit" x2="100%%" y1="%s" y2="%s"/><text class="limitt" x="100%%" y="%s" dy="-.4em">cap %s</text>`, y, y, y, esc(d.Cap))
+		fmt.Fprintf(&p.over, `<line class="limit" x2="100%%" y1="%s" y2="%s"/><text class="limitt" x="100%%" y="%s" dy="-.4em">cap %s</text>`,
+			y, y, y, esc(result.Count(limit)))
 	}
+	d.Caption = "IOPS from the disk’s counters, for each second of the load (median of the repetitions). " + capNote
 	d.Chart = svg(p.html("IOPS of the disk " + name))
 	return d
 }
@@ -124,28 +119,35 @@ func opsBySecond(g *result.Group) (values []float64, seconds float64) {
 	return out, float64(n)
 }
 
-func newDiskLine(g *result.Group, i int, limit float64) diskLine {
-	l := diskLine{Swatch: swatch(i), Label: diskLabel(g), Mean: "–", Most: "–", Share: "–", Flushes: "–"}
+// addRow adds the group of curve i. limit is the disk's IOPS cap, or 0.
+func (d *diskChart) addRow(g *result.Group, i int, limit float64) {
 	var flushes []float64
 	for _, c := range g.Usable() {
 		for _, s := range c.DiskSeries {
 			flushes = append(flushes, s.Flushes)
 		}
 	}
+	flushRate, share, capText := notMeasured, notMeasured, "none"
 	if s, ok := result.SpreadOf(flushes); ok {
-		l.Flushes = result.Count(s.Sum / float64(s.N))
+		flushRate = result.Count(s.Sum / float64(s.N))
 	}
-	mean, ok := g.Spread("disk_iops")
-	if ok {
-		l.Mean = result.Count(mean.Median)
+	capped := limit > 0
+	if mean, ok := g.Spread("disk_iops"); ok && capped {
+		share = result.Count(100*mean.Median/limit) + " %"
 	}
-	if s, ok := g.Spread("disk_iops_max"); ok {
-		l.Most = result.Count(s.Max)
+	if capped {
+		capText = result.Count(limit) + " (" + share + ")"
 	}
-	if ok && limit > 0 {
-		l.Share = result.Count(100*mean.Median/limit) + " %"
-	}
-	return l
+	setup := col("setup", "Setup").label(diskLabel(g))
+	setup.Swatch, setup.Mark = swatch(i), d.Mark
+	d.Table.add(
+		diskField(d.Disk, d.Mark), setup,
+		col("mean", "mean\nIOPS").number(medianOf("disk_iops", result.Count)(g)),
+		col("peak", "peak\nIOPS").number(worstOf("disk_iops_max", result.Count)(g)),
+		col("cap", "").number(capText),
+		col("", "share\nof cap").number(share).when(capped),
+		col("flush requests", "flush\nrequests/s").number(flushRate),
+	)
 }
 
 func swatch(i int) template.HTML {

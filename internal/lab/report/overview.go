@@ -1,19 +1,30 @@
 package report
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// overview is the comparison table: a setup on a disk is a row.
+// overview compares the setups, one row for each setup and disk.
 type overview struct {
+	// HTML has one table, with commits and faults side by side.
+	Table        table
+	ColumnGroups []columnGroup
+	// Text is too narrow for that. Its tables omit the rows without figures.
+	CommitTable, FaultTable table
+
 	HasCommit, HasFault bool
-	Clients             string // that the commit columns are for: "1 client"
 	Fault, Faults       string // "Power cut", "power cuts"
-	Timed               string // whose times stand there, where not those of all: "power cuts alone"
+	Timed               string // the faults that the times describe; empty for all
 	Rows                []overviewRow
+}
+
+type columnGroup struct {
+	Title   string
+	Columns []column
 }
 
 type overviewRow struct {
@@ -109,9 +120,8 @@ func fewestClients(groups []result.Group) (n float64, ok bool) {
 
 func newOverview(groups []result.Group) overview {
 	clients, hasCommit := fewestClients(groups)
-	o := overview{HasCommit: hasCommit, Clients: clientsText(clients)}
-	var timed func(*result.Group) bool
-	timed, o.Timed = alikeFaults(groups)
+	timed, timedName := alikeFaults(groups)
+	o := overview{HasCommit: hasCommit, Timed: timedName}
 	for _, v := range variants(groups) {
 		k := v.baseKey
 		row := overviewRow{Setup: k.setup + v.label, Disk: k.disk, Mark: mark(k.simulated)}
@@ -119,14 +129,14 @@ func newOverview(groups []result.Group) overview {
 		row.Mean, row.P50, row.P99, row.TPS, row.Outage = none, none, none, none, none
 		row.Cuts, row.Acked, row.Lost, row.LostMs, row.Promise = "–", "–", "–", "–", "–"
 		var faults []*result.Group
-		worst, any := result.Held, false
+		worst, shown := result.Held, false
 		for _, g := range v.groups {
 			n, _ := result.Number(g.Params["clients"])
 			switch {
 			case g.IsFault():
 				faults = append(faults, g)
-			case g.Experiment == "commit" && n == clients && !any: // the first load, as in the headline
-				any = true
+			case g.Experiment == "commit" && n == clients && !shown: // the first load, as in the headline
+				shown = true
 				worst = result.Worse(worst, g.Verdict())
 				row.Mean, row.P50, row.P99 = figure(g, "latency_mean_ms"), figure(g, "latency_p50_ms"), figure(g, "latency_p99_ms")
 				row.TPS = figure(g, "tps")
@@ -134,11 +144,11 @@ func newOverview(groups []result.Group) overview {
 			}
 		}
 		if len(faults) > 0 {
-			o.HasFault, any = true, true
+			o.HasFault, shown = true, true
 			o.nameFaults(faults)
 			worst = row.addFaults(faults, timed)
 		}
-		if !any {
+		if !shown {
 			continue
 		}
 		row.badge = newBadge(worst, len(faults) > 0)
@@ -149,7 +159,68 @@ func newOverview(groups []result.Group) overview {
 		}
 		o.Rows = append(o.Rows, row)
 	}
+	o.addCaptions(clientsText(clients))
+	withCommitTable := !severalLoads(groups) // otherwise text shows commitTable instead
+	for _, r := range o.Rows {
+		o.addTableRows(r, withCommitTable)
+	}
 	return o
+}
+
+func (o *overview) addCaptions(clients string) {
+	var timed wording
+	if o.Timed != "" {
+		timed = wording{Text: ", for " + o.Timed, HTML: "; times are for " + o.Timed}
+	}
+	if o.HasCommit {
+		o.CommitTable.Caption.Text = "Commit, " + clients + " (medians over repetitions; range in parentheses)"
+		o.Table.Caption.HTML = "Commit columns: " + clients + ", medians over repetitions, with the range below. "
+	}
+	if o.HasFault {
+		o.FaultTable.Caption.Text = o.Fault + " (totals per setup; down: time from the fault until writes resumed" + timed.Text + "; promise: what it may lose)"
+		o.Table.Caption.HTML += "Fault columns: totals over a setup’s " + o.Faults + "; “lost” counts acknowledged writes only" + timed.HTML + "."
+	}
+}
+
+func (o *overview) addTableRows(r overviewRow, withCommitTable bool) {
+	setup := []field{setupField(r.Setup, r.Disk, r.Mark), diskField(r.Disk, r.Mark)}
+	commit := []field{
+		col("mean ms", "mean\nms").valueAndSpread(r.Mean),
+		col("p50 ms", "p50\nms").value(r.P50),
+		col("p99 ms", "p99\nms").value(r.P99),
+		col("tps", "throughput\ntps").value(r.TPS),
+		col("runs", "").number(fmt.Sprint(r.CommitRuns)),
+	}
+	faults := []field{
+		col("faults", "faults").number(r.Cuts),
+		col("acked", "acked\nwrites").number(r.Acked),
+		col("lost", "lost\nwrites").loss(r.Lost, r.LostClass),
+		col("lost ms", "lost, worst\nms").number(r.LostMs),
+		col("down ms", "down after\nfault, ms").value(r.Outage),
+		col("promise", "allowed\nloss").words(r.Promise).class("keep"),
+	}
+	verdict := []field{col("verdict", "Verdict").verdict(r.badge)}
+	if withCommitTable && r.CommitRuns > 0 {
+		o.CommitTable.add(slices.Concat(setup, commit)...)
+	}
+	if r.Cuts != notMeasured {
+		o.FaultTable.add(slices.Concat(setup, faults, verdict)...)
+	}
+
+	all := setup
+	o.ColumnGroups = nil
+	addGroup := func(title string, fields []field) {
+		var group table
+		group.add(fields...)
+		all, o.ColumnGroups = slices.Concat(all, fields), append(o.ColumnGroups, columnGroup{title, group.HTMLColumns})
+	}
+	if o.HasCommit {
+		addGroup("Commit", commit)
+	}
+	if o.HasFault {
+		addGroup(o.Fault, faults)
+	}
+	o.Table.add(slices.Concat(all, verdict)...)
 }
 
 func clientsText(n float64) string {

@@ -178,9 +178,10 @@ func (b *phaseBar) draw(s scale, height int) {
 
 // courses is the figure over a group: its faults from the quickest to the slowest.
 type courses struct {
-	Caption string
-	Rows    []phaseBar
-	Axis    template.HTML
+	Caption  string
+	Rows     []phaseBar
+	Axis     template.HTML
+	Extremes []string // the text form shows only the quickest and the slowest
 }
 
 // maxCourses is how many faults the figure of a group has room for.
@@ -215,7 +216,11 @@ func newCourses(g *result.Group) (*courses, scale) {
 	for i := range all {
 		all[i].draw(s, 16)
 	}
-	f.Rows = all
+	first, last := all[0], all[len(all)-1]
+	f.Rows, f.Extremes = all, []string{"quickest: " + first.Line, "slowest: " + last.Line}
+	if first.Label == last.Label {
+		f.Extremes = []string{first.Line}
+	}
 	var axis strings.Builder
 	axis.WriteString(`<svg class="dots" width="100%" height="18" aria-hidden="true">`)
 	for _, t := range niceTicks(0, s.hi/1000, 4) {
@@ -260,16 +265,13 @@ func phaseLegend(groups []faultGroup) []legendEntry {
 	text := map[string]string{"f0": "until the cut was complete", "f1": "until it was detected", "f2": "until the fault was over", "f3": "until a standby was promoted",
 		"f4": "until a write was acknowledged again", "f5": "until throughput recovered"}
 	var out []legendEntry
-	add := func(class, words string) {
-		out = append(out, legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, class)), words})
-	}
 	for _, p := range phaseNames() {
 		if seen[p.class] {
-			add(p.class, text[p.class])
+			out = append(out, colourKey(p.class, text[p.class]))
 		}
 	}
 	if never {
-		add("never", "writes did not resume")
+		out = append(out, colourKey("never", "writes did not resume"))
 	}
 	return out
 }

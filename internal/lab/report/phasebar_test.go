@@ -45,7 +45,8 @@ func TestPartsSayWhenTheyExceedTheWhole(t *testing.T) {
 	run := &result.Run{Cells: []result.Cell{{Setup: "pg-single", Experiment: "commit", Verdict: result.Held, Params: map[string]any{"disk": "d", "clients": 1},
 		Metrics: map[string]float64{"latency_mean_ms": 1, "commit_flush_ms": 0.9, "replication_ms": 0.3, "wait_samples": 60}}}}
 	charts := partsCharts(result.Groups(run))
-	if len(charts) != 1 || len(charts[0].Notes) != 1 || !strings.Contains(charts[0].Notes[0], "exceed the total by 0.20 ms") || charts[0].Rows[0].Rest.Main != "−0.20" {
+	if len(charts) != 1 || len(charts[0].Notes) != 1 || !strings.Contains(charts[0].Notes[0], "exceed the total by 0.20 ms") ||
+		charts[0].Table.TextColumns[5].TextTitle != "other" || charts[0].Table.Rows[0].Text[5] != "−0.20" {
 		t.Errorf("%+v", charts)
 	}
 	delete(run.Cells[0].Metrics, "commit_flush_ms")

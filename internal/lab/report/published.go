@@ -43,6 +43,22 @@ func publishedFor(groups []result.Group, comparisons []comparisonRow) (rows []pu
 	return rows, sourcesOf(refs)
 }
 
+func publishedTable(rows []publishedRow) table {
+	t := table{Name: "Published figures", Class: "wide"}
+	for _, r := range rows {
+		source := col("", "Source").words("[" + r.Ref + "]")
+		source.Link = "source-" + r.Ref
+		t.add(
+			col("what", "What").words(r.What),
+			col("published", "Published").words(r.Value).inText(r.Value+" ["+r.Ref+"]").published(),
+			source,
+			col("this run", "This run").number(r.Ours).leftInText(),
+			col("setup (~ simulated)", "Setup").words(r.Setup).marked(r.Mark),
+		)
+	}
+	return t
+}
+
 func sourcesOf(refs map[string]bool) []published.Source {
 	return slices.DeleteFunc(published.Sources(), func(s published.Source) bool { return !refs[s.Ref] })
 }

@@ -3,6 +3,7 @@ package report
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
@@ -13,35 +14,91 @@ type comparisonRow struct {
 	A, B, Metric, Ratio, Interval string
 	Reading                       string
 	Different                     bool
-	Bar                           interval
-	Noise                         *interval // around 1, nil where it is not known
-	Published                     string    // elsewhere; never mixed with Ratio
+	Bar                           ratioBar
+	Published                     string // elsewhere; never mixed with Ratio
 	Ref                           string
 	ratio                         result.Comparison
 }
 
-// comparisonTable is some of the ratios; Published is whether any has a
-// counterpart elsewhere.
-type comparisonTable struct {
-	Rows      []comparisonRow
-	Published bool
+// ratioSection holds the run's comparisons.
+type ratioSection struct {
+	Intro         wording
+	Main, More    table   // More is folded away in HTML and omitted in text
+	MoreNote      wording // refers to More
+	PublishedNote string  // the footnote in text; HTML has it in Intro
+	Noise         []string
+}
+
+type ratioBar struct {
+	Interval interval
+	Noise    *interval // around 1; nil if unknown
 }
 
 // fewComparisons may all stand in one table.
 const fewComparisons = 10
 
-// splitComparisons keeps the ratios that one decides by in sight when there are
-// many: those of latency and those with a published counterpart.
-func splitComparisons(rows []comparisonRow) (first, more comparisonTable) {
-	for _, r := range rows {
-		t := &first
-		if len(rows) > fewComparisons && r.Published == "" && !strings.Contains(r.ratio.Metric, "latency") {
-			t = &more
-		}
-		t.Rows = append(t.Rows, r)
-		t.Published = t.Published || r.Published != ""
+// newRatioSection returns nil if there are no ratios. If there are many, its main table
+// has only those of latency and those with a published counterpart.
+func newRatioSection(run *result.Run, rows []comparisonRow) *ratioSection {
+	if len(rows) == 0 {
+		return nil
 	}
-	return first, more
+	var main, more []comparisonRow
+	for _, r := range rows {
+		important := r.Published != "" || strings.Contains(r.ratio.Metric, "latency")
+		if important || len(rows) <= fewComparisons {
+			main = append(main, r)
+		} else {
+			more = append(more, r)
+		}
+	}
+	withPublished := slices.ContainsFunc(main, func(r comparisonRow) bool { return r.Published != "" })
+	s := &ratioSection{Main: ratioTable(main, withPublished), More: ratioTable(more, false), Noise: noiseLines(run), Intro: wording{
+		Text: "Each is the geometric mean of the ratios within a repetition, so it can differ from the quotient of the medians.",
+		HTML: "A divided by B within each repetition: the geometric mean, which can differ from the quotient of the medians, and its 95 % interval. " +
+			"The grey band is the noise between identical repetitions. A ratio is not significant if it lies in that band or its interval includes 1. " +
+			"If such an interval is wider than the band, run more repetitions.",
+	}}
+	if withPublished {
+		s.Intro.HTML += " The last column was published by others and measured on other machines."
+		s.PublishedNote = "measured elsewhere by others; see below"
+	}
+	if len(more) > 0 {
+		further := fmt.Sprintf("%d further ratios", len(more))
+		s.MoreNote = wording{Text: further + " are in report.html and run.json.", HTML: further}
+	}
+	return s
+}
+
+func ratioTable(rows []comparisonRow, withPublished bool) table {
+	var t table
+	t.add(comparisonRow{}.fields(withPublished)...) // HTML shows the titles even without rows
+	t.Rows = nil
+	for _, c := range rows {
+		r := t.add(c.fields(withPublished)...)
+		if !c.Different {
+			r.Class = "none"
+		}
+	}
+	return t
+}
+
+func (c comparisonRow) fields(withPublished bool) []field {
+	sides := col("A ÷ B", "A against B").label(c.A).inText(c.A + "\n÷ " + c.B)
+	sides.Versus = "against " + c.B
+	theirs := col("published*", "Published elsewhere").words(c.Published).published().when(withPublished)
+	if c.Ref != "" {
+		theirs.Text, theirs.Source = c.Published+" ["+c.Ref+"]", c.Ref
+	}
+	return []field{
+		sides,
+		col("metric", "Metric").words(c.Metric),
+		col("ratio", "A / B").number(c.Ratio),
+		col("interval", "95 % interval").number(c.Interval),
+		{column: col("", "less · 1 · more"), Ratio: &c.Bar},
+		col("result", "Result").words(c.Reading).class("why"),
+		theirs.inText(strings.TrimSpace(theirs.Text)),
+	}
 }
 
 // maxReach bounds the axis of the ratios, from a sixth to six times: an interval
@@ -64,7 +121,7 @@ func comparisonRows(run *result.Run) []comparisonRow {
 		row := comparisonRow{
 			A: c.A, B: c.B, Metric: comparedName(c.Metric), Ratio: ratioText(c.Ratio), Interval: ratioText(c.Lo) + "–" + ratioText(c.Hi),
 			ratio: c, Published: c.Published,
-			Bar: interval{Lo: onAxis(c.Lo, reach), Hi: onAxis(c.Hi, reach), At: onAxis(c.Ratio, reach)},
+			Bar: ratioBar{Interval: interval{Lo: onAxis(c.Lo, reach), Hi: onAxis(c.Hi, reach), At: onAxis(c.Ratio, reach)}},
 		}
 		noise := c.Noise // of its own disks, where it was held against that
 		if noise == 0 {
@@ -72,7 +129,7 @@ func comparisonRows(run *result.Run) []comparisonRow {
 		}
 		row.Reading, row.Different = reading(c, noise)
 		if noise > 0 {
-			row.Noise = &interval{Lo: onAxis(1/(1+noise), reach), Hi: onAxis(1+noise, reach)}
+			row.Bar.Noise = &interval{Lo: onAxis(1/(1+noise), reach), Hi: onAxis(1+noise, reach)}
 		}
 		if c.NoDifference && row.Different { // the run did not record the noise it used
 			row.Reading, row.Different = "no difference beyond the noise", false
@@ -147,15 +204,4 @@ func noiseLines(run *result.Run) []string {
 		lines = append(lines, fmt.Sprintf("%s, %s: ± %s %%%s", n.Experiment, metricName(n.Metric), result.Figure(n.HalfWidth*100), from))
 	}
 	return lines
-}
-
-// pairedNote keeps a reader from expecting the quotient of two medians.
-const pairedNote = "Each is the geometric mean of the ratios within a repetition, so it can differ from the quotient of the medians."
-
-func publishedText(c comparisonRow) string {
-	out := c.Published
-	if c.Ref != "" {
-		out += " [" + c.Ref + "]"
-	}
-	return strings.TrimSpace(out)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"html/template"
 	"io"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/text/pagestyle"
 )
@@ -14,18 +15,21 @@ import _ "embed"
 //go:embed page.gohtml
 var pageTemplate string
 
+//go:embed table.gohtml
+var tableTemplate string
+
 //go:embed headline.gohtml
 var headlineTemplate string
 
 //go:embed cell.gohtml
 var cellTemplate string
 
-// render carries out one of the templates.
-func render(w io.Writer, name string, data any) error {
+// renderHTML carries out one of the templates.
+func renderHTML(w io.Writer, name string, data any) error {
 	t := template.New("page").Funcs(template.FuncMap{
-		"css": pagestyle.CSS,
+		"css": pagestyle.CSS, "join": strings.Join,
 	})
-	for _, text := range []string{pageTemplate, headlineTemplate, cellTemplate} {
+	for _, text := range []string{pageTemplate, tableTemplate, headlineTemplate, cellTemplate} {
 		if _, err := t.Parse(text); err != nil {
 			return fmt.Errorf("parse the report's page: %w", err)
 		}

@@ -17,12 +17,41 @@ const (
 	minTextWidth = 40
 )
 
-func newText(opt TextOptions) *text {
+// renderText prints an outline. It decides only line breaks, column widths and colours.
+func renderText(w io.Writer, o *outline, opt TextOptions) error {
 	width := opt.Width
 	if width <= 0 || width > maxTextWidth {
 		width = maxTextWidth
 	}
-	return &text{width: max(width, minTextWidth), color: opt.Color}
+	t := &text{width: max(width, minTextWidth), color: opt.Color}
+	for _, b := range o.blocks {
+		switch b := b.(type) {
+		case title:
+			t.line(t.bold(plain(string(b))))
+		case heading:
+			t.heading(string(b))
+		case blankLine:
+			t.line("")
+		case paragraph:
+			t.wrapped(b.first, b.rest, b.text)
+		case badge:
+			t.line(t.paint(b, b.label()))
+		case verdictLine:
+			t.verdictLine(b)
+		case []tally:
+			t.tally(b)
+		case table:
+			t.table(b)
+		default:
+			return fmt.Errorf("write the report: unknown block %T", b)
+		}
+	}
+	out := bufio.NewWriter(w)
+	_, _ = out.WriteString(strings.TrimLeft(t.b.String(), "\n")) // Flush returns its error
+	if err := out.Flush(); err != nil {
+		return fmt.Errorf("write the report: %w", err)
+	}
+	return nil
 }
 
 // text is a report under construction.
@@ -32,24 +61,54 @@ type text struct {
 	color bool
 }
 
-// table draws rows below a caption; the first left columns and those named in
-// also are left-aligned, the others hold numbers and stand right.
-func (t *text) table(caption string, headers []string, rows [][]string, left int, also ...int) {
-	if len(rows) == 0 {
+// verdictLine gives the badge a column of its own, so that verdicts line up.
+func (t *text) verdictLine(v verdictLine) {
+	const badgeWidth = 11
+	prefix := t.paint(v.badge, pad(v.label(), badgeWidth))
+	for _, l := range wrap(v.text, t.width-badgeWidth-1) {
+		t.line(prefix + " " + l)
+		prefix = pad("", badgeWidth)
+	}
+}
+
+func (t *text) tally(counts []tally) {
+	line, used := t.bold("Setups:"), len("Setups:")
+	for i, n := range counts {
+		count, end := fmt.Sprintf(" %d ", n.N), ","
+		if i == len(counts)-1 {
+			end = ""
+		}
+		width := lipgloss.Width(count + n.label() + end)
+		if used+width > t.width {
+			t.line(line)
+			line, used = "", 0
+		}
+		used += width
+		line += count + t.paint(n.badge, n.label()) + end
+	}
+	t.line(line)
+}
+
+// table prints a table that has rows and text columns. To fit the width, it wraps
+// the left-aligned columns. If that is not enough, it prints each row as a list.
+func (t *text) table(source table) {
+	if len(source.Rows) == 0 || len(source.TextColumns) == 0 {
 		return
 	}
 	t.line("")
-	if caption != "" {
-		t.wrapped("", "", caption)
+	if source.Caption.Text != "" {
+		t.wrapped("", "", source.Caption.Text)
 	}
-	isLeft := func(col int) bool { return col < left || slices.Contains(also, col) }
-	for i := range rows {
-		for j := range rows[i] {
-			rows[i][j] = plainLines(rows[i][j])
+	isLeft := func(col int) bool { return source.TextColumns[col].Left }
+	var headers []string
+	for _, c := range source.TextColumns {
+		headers = append(headers, plain(c.TextTitle))
+	}
+	rows := make([][]string, len(source.Rows))
+	for i, r := range source.Rows {
+		for _, value := range r.Text {
+			rows[i] = append(rows[i], plainLines(value))
 		}
-	}
-	for i := range headers {
-		headers[i] = plain(headers[i])
 	}
 	fitted := rows
 	widths := map[int]int{} // of the columns that had to be narrowed
@@ -179,15 +238,4 @@ func (t *text) paint(b badge, s string) string {
 		return s
 	}
 	return lipgloss.NewStyle().Bold(true).Foreground(c).Render(s)
-}
-
-func (t *text) flush(w io.Writer) error {
-	out := bufio.NewWriter(w)
-	if _, err := out.WriteString(strings.TrimLeft(t.b.String(), "\n")); err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	if err := out.Flush(); err != nil {
-		return fmt.Errorf("write the report: %w", err)
-	}
-	return nil
 }

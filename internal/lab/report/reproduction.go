@@ -12,28 +12,18 @@ import (
 // reproduction is the answer of a study that repeats a publication: per setup the
 // commit latency, loss and downtime, each beside the published figure. It fits one screen.
 type reproduction struct {
-	Rows       []reproductionRow
-	Conclusion string
-	Notes      []string
+	Table                     table
+	Conclusion                string
+	Notes                     []string
+	LatencyChart, WritesChart *laneChart // set by drawCharts; may be nil
 
 	charts *headline // of the same rows
 }
 
-type reproductionRow struct {
-	Label, Mark             string
-	Latency, Loss, Downtime beside
-	Lossy                   bool
-
-	publishedMs float64 // the commit latency; 0 if there is none
-}
-
-// beside is a figure of this run and its published counterpart.
-type beside struct{ Ours, Published string }
-
 // mostRows leaves room for the notes on one screen.
 const mostRows = 14
 
-func newReproduction(run *result.Run, groups []result.Group, all *headline) *reproduction {
+func newReproduction(run *result.Run, groups []result.Group, all *headline, mixed bool) *reproduction {
 	rows := slices.DeleteFunc(slices.Clone(all.Rows), func(r headlineRow) bool { return r.sized })
 	if len(rows) > mostRows {
 		rows = slices.DeleteFunc(rows, func(r headlineRow) bool {
@@ -49,7 +39,7 @@ func newReproduction(run *result.Run, groups []result.Group, all *headline) *rep
 	disk := result.DiskLabel(cmp.Or(usual.commit, usual.faults).Params)
 	for i := range rows {
 		rows[i].Label = strings.Replace(strings.Replace(rows[i].Label, " on "+disk, "", 1), " on cloud-volume", ", volume", 1)
-		p.Rows = append(p.Rows, newReproductionRow(rows[i]))
+		p.Table.add(reproductionFields(&rows[i], mixed)...)
 	}
 	p.Conclusion = p.conclude(run, groups)
 	p.Notes = p.notes(run, disk, len(all.Rows)-len(rows))
@@ -68,30 +58,31 @@ func publishedBeside(g *result.Group, metrics ...string) (published.Figure, bool
 	return published.Figure{}, false
 }
 
-func newReproductionRow(r headlineRow) reproductionRow {
-	brief := func(g *result.Group, metrics ...string) string {
+func reproductionFields(r *headlineRow, mixed bool) []field {
+	theirs := func(g *result.Group, metrics ...string) field {
 		f, _ := publishedBeside(g, metrics...)
-		return cmp.Or(f.Brief(), notMeasured)
+		return col("theirs", "Published").number(cmp.Or(f.Brief(), notMeasured)).published()
 	}
-	row := reproductionRow{Label: r.Label, Mark: r.Mark, Lossy: r.Lossy,
-		Latency:  beside{r.Latency, brief(r.commit, "latency_mean_ms")},
-		Loss:     beside{r.Lost, brief(r.timed, "lost_ms", "lost")},
-		Downtime: beside{notMeasured, brief(r.timed, "outage_ms", "promotion_ms")}}
-	if f, ok := publishedBeside(r.commit, "latency_mean_ms"); ok {
-		row.publishedMs = (f.Low + f.High) / 2
-	}
+	loss, downtime := r.Lost, notMeasured
 	if r.timed != nil {
-		row.Downtime.Ours = downtimeText(r.timed, false)
-		if time, manual := strings.CutPrefix(row.Downtime.Ours, "operator + "); manual {
-			row.Downtime.Ours = time + "*"
+		downtime = downtimeText(r.timed, false)
+		if time, manual := strings.CutPrefix(downtime, "operator + "); manual {
+			downtime = time + "*"
 		}
 	}
 	if r.Lossy {
 		if span, ok := r.faults.Spread("lost_ms"); ok && span.Max > 0 {
-			row.Loss.Ours = "last " + result.Duration(span.Max)
+			loss = "last " + result.Duration(span.Max)
 		}
 	}
-	return row
+	downtimeColumn := col("downtime", "Downtime")
+	downtimeColumn.PhoneLabel = "Time down"
+	return []field{
+		col("setup", "Setup").label(r.Label).marked(r.Mark).inText(r.Label + tildeIfMixed(r.Mark, mixed)),
+		col("commit", "Commit latency").number(r.Latency), theirs(r.commit, "latency_mean_ms"),
+		col("loss", "Loss").loss(loss, r.lossClass()), theirs(r.timed, "lost_ms", "lost"),
+		downtimeColumn.number(downtime), theirs(r.timed, "outage_ms", "promotion_ms"),
+	}
 }
 
 // contrast is a pair of setups whose commit latencies a publication compares.
@@ -192,10 +183,11 @@ func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string
 	return []string{legend + "." + listed(" The full report has %s.", left), source}
 }
 
-// LatencyChart draws each commit latency above the published one.
-func (p *reproduction) LatencyChart() *laneChart {
-	return p.charts.latencyChart(func(i int) float64 { return p.Rows[i].publishedMs })
+// drawCharts draws each commit latency above the published one, and the writes through each power cut.
+func (p *reproduction) drawCharts() {
+	p.LatencyChart = p.charts.latencyChart(func(i int) float64 {
+		f, _ := publishedBeside(p.charts.Rows[i].commit, "latency_mean_ms")
+		return (f.Low + f.High) / 2
+	})
+	p.WritesChart = p.charts.writesChart()
 }
-
-// WritesChart draws the writes through each power cut.
-func (p *reproduction) WritesChart() *laneChart { return p.charts.WritesChart() }

@@ -18,8 +18,8 @@ func TestTakeoverTable(t *testing.T) {
 		cell("sqlite-litestream", map[string]any{"interval_ms": 1000}, "restore_ms"),
 	}})
 	var got []string
-	for _, row := range archiveTables(groups)[0].Rows {
-		got = append(got, row.Label+": "+row.Values[len(row.Values)-1].Value)
+	for _, row := range archiveTables(groups, false)[0].Rows {
+		got = append(got, row.Text[0]+": "+row.Text[len(row.Text)-1])
 	}
 	if want := []string{"holdfast-sqlite (1,000 MB): 700 ms", "sqlite-litestream: 700 ms"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

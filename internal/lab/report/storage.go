@@ -3,7 +3,6 @@ package report
 import (
 	"cmp"
 	"fmt"
-	"html/template"
 	"slices"
 	"strings"
 
@@ -14,45 +13,12 @@ import (
 // its disks below each other.
 type storageSection struct {
 	Legend      []legendEntry
-	Charts      []storageChart
-	Upkeep      []upkeepRow
+	Charts      []breakdownChart
+	Upkeep      table
 	Comparisons []diskComparison
-	WhatIf      []whatIfRow
+	WhatIf      table
+	Source      string // for the published columns; HTML links to it instead
 	Notes       []string
-}
-
-type storageChart struct {
-	Title   string
-	Looks   string
-	Single  bool
-	Readers bool
-	Axis    template.HTML
-	Rows    []storageRow
-}
-
-type storageRow struct {
-	Setup, Disk, Mark  string
-	N                  int
-	Track              template.HTML
-	TPS, Whole         cellValue
-	Parts              []cellValue // in the order of storageParts
-	Explained, Reading cellValue
-	ReadP50, ReadP95   cellValue
-}
-
-// upkeepRow is a VACUUM or a backlog.
-type upkeepRow struct {
-	What, Setup, Disk, Mark string
-	N                       int
-	Size                    string
-	Took                    cellValue
-}
-
-type whatIfRow struct{ Load, From, To, Predicted, Measured, Off, Mark string }
-
-// storageParts are the parts in the order of the tables.
-func storageParts() []string {
-	return []string{result.PartReads, result.PartFlush, result.PartWrites, result.PartLocks, result.PartCPU, result.PartClient}
 }
 
 const (
@@ -66,7 +32,14 @@ func isStorage(experiment string) bool {
 }
 
 func newStorageSection(run *result.Run, groups []result.Group) *storageSection {
-	s := &storageSection{}
+	s := &storageSection{
+		Upkeep: table{Name: "VACUUM and logical backlog", Caption: wording{Text: "VACUUM and logical backlog (medians and ranges)"}},
+		WhatIf: table{Name: "Predictions", Caption: wording{
+			Text: "What-if: predicted by a diagnosis on the first disk, and measured on the second (ms)",
+			HTML: "Predicted from the diagnosis on the first disk, by the model of “holdfast diagnose”, and measured with the same load on the second. " +
+				"A range runs from the model’s best case to its worst. Its error is that of the nearer end, if the measurement lies outside.",
+		}},
+	}
 	byLoad := map[string][]*result.Group{}
 	var loads []string
 	for i := range groups {
@@ -86,17 +59,20 @@ func newStorageSection(run *result.Run, groups []result.Group) *storageSection {
 			if c, ok := newStorageChart(gs); ok {
 				s.Charts = append(s.Charts, c)
 			}
-			s.WhatIf = append(s.WhatIf, whatIfRows(gs)...)
+			s.addWhatIfs(gs)
 		} else {
-			s.Upkeep = append(s.Upkeep, upkeepRows(gs)...)
+			s.addUpkeep(gs)
 		}
 		if c, ok := newDiskComparison(gs, run.Seed); ok {
 			s.Comparisons = append(s.Comparisons, c)
 		}
 		s.Notes = append(s.Notes, storageNotes(run, gs)...)
 	}
-	if len(s.Charts)+len(s.Upkeep) == 0 {
+	if len(s.Charts)+len(s.Upkeep.Rows) == 0 {
 		return nil
+	}
+	if slices.ContainsFunc(s.Comparisons, func(c diskComparison) bool { return c.Published }) {
+		s.Source = diskSource()
 	}
 	slices.Sort(s.Notes)
 	s.Notes = slices.Compact(s.Notes)
@@ -121,72 +97,67 @@ func loadOf(g *result.Group) string {
 	return strings.Join(parts, ", ")
 }
 
-func newStorageChart(groups []*result.Group) (storageChart, bool) {
-	c := storageChart{Title: loadOf(groups[0]), Single: true}
-	var shown []*result.Group
-	var made []result.Breakdown
-	top, looks := 0.0, 0.0
-	for _, g := range groups {
-		m, ok := result.StorageBreakdown(g)
-		if !ok {
-			continue
-		}
-		shown, made = append(shown, g), append(made, m)
-		top, looks = max(top, m.Total.Ms, reachOf(m)), looks+m.Samples
-		c.Single = c.Single && m.N == 1
+func newStorageChart(groups []*result.Group) (c breakdownChart, ok bool) {
+	shown := c.draw(groups, result.StorageBreakdown, func(g *result.Group) string { return result.DiskLabel(g.Params) })
+	readers := slices.ContainsFunc(shown, func(g groupBreakdown) bool { return len(g.Values("read_latency_p95_ms")) > 0 })
+	subject := "a transaction"
+	if readers {
+		subject = "updates and reads together"
 	}
-	if len(made) == 0 || top <= 0 {
-		return c, false
+	c.Title, c.Caption = loadOf(groups[0]), "Mean latency of "+subject+" in ms, "+c.Caption
+	c.Table = table{Name: "Storage-bound, " + c.Title, Class: "wide", Caption: wording{
+		Text: "Storage-bound, " + c.Title + ": latency breakdown (ms; rest: total minus the sampled parts, negative if they overshoot; " +
+			"explained: the share that diagnose accounts for; reading: sessions waiting for a page read; p95: reader latency)",
+	}}
+	for _, g := range shown {
+		disk, kind := result.DiskLabel(g.Params), mark(g.Simulated)
+		explained, reading := figure(g.Group, "explained_pct"), figure(g.Group, "page_read_sessions_pct")
+		c.Table.add(
+			col("disk", "Disk").label(disk).small(g.Setup+", "+kind).inText(disk+tilde(kind)),
+			col("", "runs").number(fmt.Sprint(g.N)),
+			col("tps", "tps").value(figure(g.Group, "tps")),
+			col("total", "total\nms").value(partValue(g.Total)),
+			col("reads", "page reads\nms").value(g.part(result.PartReads, notMeasured)),
+			col("flush", "flush\nms").value(g.part(result.PartFlush, notMeasured)),
+			col("writes", "data writes\nms").value(g.part(result.PartWrites, notMeasured)),
+			col("locks", "locks\nms").value(g.part(result.PartLocks, notMeasured)),
+			col("cpu", "CPU\nms").value(g.part(result.PartCPU, notMeasured)),
+			col("rest", "rest\nms").value(g.part(result.PartClient, notMeasured)),
+			col("explained", "explained\n%").value(explained).inText(explained.Main+" %"),
+			col("reading", "reading\n%").value(reading).inText(reading.Main+" %"),
+			col("", "reader p50\nms").value(figure(g.Group, "read_latency_p50_ms")).when(readers),
+			col("p95", "reader p95\nms").value(figure(g.Group, "read_latency_p95_ms")).when(readers),
+		)
 	}
-	c.Looks = result.Count(looks)
-	axis := scale{hi: top * 1.05}
-	ticks := niceTicks(0, axis.hi, 5)
-	c.Axis = dotAxis(axis, ticks)
-	for i, m := range made {
-		g := shown[i]
-		r := storageRow{
-			Setup: g.Setup, Disk: result.DiskLabel(g.Params), Mark: mark(g.Simulated), N: m.N, Track: partsTrack(axis, ticks, m),
-			TPS: figure(g, "tps"), Whole: partValue(m.Total), Explained: figure(g, "explained_pct"), Reading: figure(g, "page_read_sessions_pct"),
-			ReadP50: figure(g, "read_latency_p50_ms"), ReadP95: figure(g, "read_latency_p95_ms"),
-		}
-		for _, name := range storageParts() {
-			v := cellValue{Main: "–"}
-			for _, p := range m.Parts {
-				if p.Name == name {
-					v = partValue(p)
-				}
-			}
-			r.Parts = append(r.Parts, v)
-		}
-		_, beside := g.Spread("read_latency_p95_ms")
-		c.Readers = c.Readers || beside
-		c.Rows = append(c.Rows, r)
-	}
-	return c, true
+	return c, len(shown) > 0
 }
 
-func upkeepRows(groups []*result.Group) []upkeepRow {
-	var rows []upkeepRow
+// addUpkeep adds a row for each VACUUM or logical backlog.
+func (s *storageSection) addUpkeep(groups []*result.Group) {
 	for _, g := range groups {
 		what, took, size := "VACUUM", "vacuum_s", ""
 		if g.Experiment == backlogExperiment {
 			what, took = "logical backlog", "drain_s"
-			if s, ok := g.Spread("backlog_mb"); ok {
-				size = result.Figure(s.Median) + " MB of WAL"
+			if mb, ok := g.Spread("backlog_mb"); ok {
+				size = result.Figure(mb.Median) + " MB of WAL"
 			}
-		} else if s, ok := g.Spread("dead_rows"); ok {
-			size = result.Count(s.Median) + " dead rows"
+		} else if dead, ok := g.Spread("dead_rows"); ok {
+			size = result.Count(dead.Median) + " dead rows"
 			if mb, ok := g.Spread("data_mb"); ok {
 				size += " in " + result.Figure(mb.Median) + " MB"
 			}
 		}
-		s, ok := g.Spread(took)
-		if !ok {
-			continue
+		if runs := len(g.Values(took)); runs > 0 {
+			s.Upkeep.add(
+				col("task", "Task").label(what),
+				col("disk", "disk").words(result.DiskLabel(g.Params)).marked(mark(g.Simulated)),
+				col("size", "size").words(size),
+				col("", "runs").number(fmt.Sprint(runs)),
+				col("seconds", "took\ns").valueAndSpread(figure(g, took)),
+				col("runs", "").number(fmt.Sprint(runs)),
+			)
 		}
-		rows = append(rows, upkeepRow{What: what, Setup: g.Setup, Disk: result.DiskLabel(g.Params), Mark: mark(g.Simulated), N: s.N, Size: size, Took: figure(g, took)})
 	}
-	return rows
 }
 
 // storageNotes say why a ratio differs from the published one.
@@ -220,34 +191,36 @@ func waitsMostlyForDisk(g *result.Group) bool {
 	return median("page_read_ms")+median("commit_flush_ms")+median("data_write_ms") > median("cpu_ms")
 }
 
-// whatIfRows hold what was predicted on one disk against what was measured on
-// another, where both ran.
-func whatIfRows(groups []*result.Group) []whatIfRow {
-	var rows []whatIfRow
+// addWhatIfs compares the latency that was predicted on one disk for another with the one measured there.
+func (s *storageSection) addWhatIfs(groups []*result.Group) {
 	for _, from := range groups {
 		for _, to := range groups {
 			mid, low, high := result.WhatIfMetrics(to.Disk())
-			p, ok := from.Spread(mid)
-			m, measured := to.Spread("latency_mean_ms")
-			if from == to || !ok || !measured || m.Median <= 0 {
+			p, hasPrediction := from.Spread(mid)
+			m, _ := to.Spread("latency_mean_ms")
+			if from == to || !hasPrediction || m.Median <= 0 {
 				continue
 			}
-			row := whatIfRow{
-				Load: loadOf(from), From: result.DiskLabel(from.Params), To: result.DiskLabel(to.Params), Mark: mark(to.Simulated),
-				Predicted: result.Figure(p.Median), Measured: result.Figure(m.Median), Off: signedPercent(p.Median/m.Median - 1),
-			}
+			predicted, miss := result.Figure(p.Median), signedPercent(p.Median/m.Median-1)
 			lo, hasLow := from.Spread(low)
 			hi, hasHigh := from.Spread(high)
 			if hasLow && hasHigh { // older runs have no range
-				row.Predicted, row.Off = result.Figure(lo.Median)+"–"+result.Figure(hi.Median), "none"
+				predicted, miss = result.Figure(lo.Median)+"–"+result.Figure(hi.Median), "none"
 				if nearest := min(max(m.Median, lo.Median), hi.Median); nearest != m.Median {
-					row.Off = signedPercent(nearest/m.Median - 1)
+					miss = signedPercent(nearest/m.Median - 1)
 				}
 			}
-			rows = append(rows, row)
+			fromDisk, toDisk := result.DiskLabel(from.Params), result.DiskLabel(to.Params)
+			s.WhatIf.add(
+				col("", "From").label(fromDisk),
+				col("disks", "to").words(toDisk).inText(fromDisk+" → "+toDisk).marked(mark(to.Simulated)),
+				col("load", "load").words(loadOf(from)),
+				col("predicted", "predicted\nms").number(predicted),
+				col("measured", "measured\nms").number(result.Figure(m.Median)),
+				col("error", "error").number(miss),
+			)
 		}
 	}
-	return rows
 }
 
 func signedPercent(v float64) string {
@@ -255,17 +228,12 @@ func signedPercent(v float64) string {
 }
 
 func storageLegend() []legendEntry {
-	words := map[string]string{
-		result.PartReads:  "page reads: waiting for pages in neither shared buffers nor the page cache",
-		result.PartFlush:  "flush: waiting for the WAL flush, including group commit",
-		result.PartWrites: "data writes: backends writing dirty pages to free buffers",
-		result.PartLocks:  "locks: row locks and lightweight locks",
-		result.PartCPU:    "CPU: running or waiting to run",
-		result.PartClient: "rest: client, round trips and sampling error, so it can be negative",
+	return []legendEntry{
+		colourKey(partClass(result.PartReads), "page reads: waiting for pages in neither shared buffers nor the page cache"),
+		colourKey(partClass(result.PartFlush), "flush: waiting for the WAL flush, including group commit"),
+		colourKey(partClass(result.PartWrites), "data writes: backends writing dirty pages to free buffers"),
+		colourKey(partClass(result.PartLocks), "locks: row locks and lightweight locks"),
+		colourKey(partClass(result.PartCPU), "CPU: running or waiting to run"),
+		colourKey(partClass(result.PartClient), "rest: client, round trips and sampling error, so it can be negative"),
 	}
-	var out []legendEntry
-	for _, p := range storageParts() {
-		out = append(out, legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, partClass(p))), words[p]})
-	}
-	return out
 }

@@ -121,11 +121,6 @@ func fateLegend() []legendEntry {
 	return out
 }
 
-type legendEntry struct {
-	Swatch template.HTML
-	Name   string
-}
-
 func sampleOf(f fate) result.IDRange {
 	outcome := map[fate]string{fateKept: result.OutcomeAcked, fateLost: result.OutcomeAcked, fateRecovered: result.OutcomeUnknown, fateAbsent: result.OutcomeUnknown,
 		fateGhost: result.OutcomeRefused, fateRefused: result.OutcomeRefused, fatePhantom: result.OutcomeNeverAttempted}[f]

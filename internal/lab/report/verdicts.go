@@ -26,8 +26,8 @@ type verdict struct {
 	Title, Mark, Sentence string
 }
 
-// verdicts fills the sentences that the run carries, or those that it would carry.
-func (p *page) verdicts(run *result.Run, groups []result.Group) {
+// addVerdicts fills the sentences that the run carries, or those that it would carry.
+func (c *content) addVerdicts(run *result.Run, groups []result.Group) {
 	summary := run.Summary
 	if len(summary) == 0 {
 		summary = result.Summarise(run)
@@ -45,18 +45,18 @@ func (p *page) verdicts(run *result.Run, groups []result.Group) {
 			b = faultBadge(s.Verdict, s.Metrics["lost"], stopped)
 		}
 		counts[b]++
-		p.Verdicts = append(p.Verdicts, verdict{badge: b, Title: title, Mark: kind,
+		c.Verdicts = append(c.Verdicts, verdict{badge: b, Title: title, Mark: kind,
 			Sentence: glued(upperFirst(strings.TrimPrefix(s.Sentence, title+": ")))})
 	}
 	// What needs a decision comes first.
 	order := func(b badge) int {
 		return slices.Index(badgeOrder, b.Word)
 	}
-	slices.SortStableFunc(p.Verdicts, func(a, b verdict) int { return order(a.badge) - order(b.badge) })
+	slices.SortStableFunc(c.Verdicts, func(a, b verdict) int { return order(a.badge) - order(b.badge) })
 	for b, n := range counts {
-		p.Tally = append(p.Tally, tally{b, n})
+		c.Tally = append(c.Tally, tally{b, n})
 	}
-	slices.SortFunc(p.Tally, func(a, b tally) int { return order(a.badge) - order(b.badge) })
+	slices.SortFunc(c.Tally, func(a, b tally) int { return order(a.badge) - order(b.badge) })
 }
 
 // describeBase finds whether the summary's groups promised anything, whether any
@@ -87,31 +87,21 @@ func describeBase(groups []result.Group, s result.Summary) (promised, stopped bo
 type attention struct {
 	badge
 	ID, Title, Why string
-	More           int // cells with the same verdict for the same reason
+	More           string // counts the other cells with this verdict and reason; may be empty
+	others         int
 }
 
-// MoreText counts the other cells.
-func (a attention) MoreText() string {
-	switch a.More {
-	case 0:
-		return ""
-	case 1:
-		return "and 1 more like it"
-	}
-	return "and " + result.Count(float64(a.More)) + " more like it"
-}
-
-// attention lists the cells that did not hold with their reasons, and those that
+// addAttention lists the cells that did not hold with their reasons, and those that
 // held with a reservation; cells of one verdict and one reason are one entry.
-func (p *page) attention(groups []result.Group, ids cellIDs) {
+func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 	for _, v := range []string{result.Broken, result.Unknown, result.Invalid, result.Held} {
 		entries := map[string]*attention{}
 		var order []*attention
 		for i := range groups {
 			g := &groups[i]
-			for _, c := range g.Cells {
-				why := reasonOf(c, g.IsFault())
-				if c.Verdict != v || v == result.Held && why == "" {
+			for _, cell := range g.Cells {
+				why := reasonOf(cell, g.IsFault())
+				if cell.Verdict != v || v == result.Held && why == "" {
 					continue
 				}
 				reason := alike(why)
@@ -119,19 +109,20 @@ func (p *page) attention(groups []result.Group, ids cellIDs) {
 					reason = groupID(g) // losses differ in their counts only
 				}
 				if e := entries[reason]; e != nil {
-					e.More++
+					e.others++
+					e.More = "and " + result.Count(float64(e.others)) + " more like it"
 					continue
 				}
-				e := &attention{badge: cellBadge(c, g.IsFault()), Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), c.Repetition), Why: cmp.Or(why, "no reason was recorded")}
+				e := &attention{badge: cellBadge(cell, g.IsFault()), Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), cell.Repetition), Why: cmp.Or(why, "no reason was recorded")}
 				if g.Experiment != "flush" || g.Params["pattern"] != nil { // a ladder that failed as a whole is not drawn
-					e.ID = ids[c]
+					e.ID = ids[cell]
 				}
 				entries[reason] = e
 				order = append(order, e)
 			}
 		}
 		for _, e := range order {
-			p.Attention = append(p.Attention, *e)
+			c.Attention = append(c.Attention, *e)
 		}
 	}
 }
