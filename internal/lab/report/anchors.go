@@ -44,7 +44,8 @@ func groupID(g *result.Group) string {
 			parts = append(parts, strings.TrimSuffix(k, "_ms")+v)
 		}
 	}
-	if parts = append(parts, g.Extra); !g.Simulated {
+	parts = append(parts, g.Extra)
+	if !g.Simulated {
 		parts = append(parts, "real")
 	}
 	return slug(strings.Join(parts, " "))
@@ -55,7 +56,7 @@ func slug(s string) string {
 	var b strings.Builder
 	for _, r := range strings.ToLower(s) {
 		switch {
-		case r >= 'a' && r <= 'z' || r >= '0' && r <= '9':
+		case r >= 'a' && r <= 'z', r >= '0' && r <= '9':
 			b.WriteRune(r)
 		case b.Len() > 0 && !strings.HasSuffix(b.String(), "-"):
 			b.WriteByte('-')

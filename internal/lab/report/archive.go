@@ -35,14 +35,16 @@ func archiveLayouts() []archiveLayout {
 	interval := archiveColumn{"interval", paramDuration("interval_ms", 1)}
 	return []archiveLayout{{
 		experiment: "power-off", title: "Power cut, recovery on another host from the bucket", sentence: takeoverSentence,
-		note: "Medians, except for the worst loss. Loss is the span of acknowledged writes that the new primary lacks (RPO). Takeover is the promotion of the standby, or else a restore.",
+		note: "Medians, except for the worst loss. Loss is the span of acknowledged writes that the new primary lacks (RPO). " +
+			"Takeover is the promotion of the standby, or else a restore.",
 		columns: []archiveColumn{
 			interval, {"rows lost", medianOf("lost", result.Count)}, {"loss", medianOf("lost_ms", result.Duration)},
 			{"worst loss", worstOf("lost_ms", result.Duration)}, {"takeover", takeoverTime},
 		},
 	}, {
 		experiment: result.StandbyReads, title: "Reads on the standby", sentence: standbyReadsSentence,
-		note: "The reader has no busy timeout. Staleness is the age of the oldest acknowledged write that a read missed. Requests are those of both hosts to the bucket.",
+		note: "The reader has no busy timeout. Staleness is the age of the oldest acknowledged write that a read missed. " +
+			"Requests are those of both hosts to the bucket.",
 		columns: []archiveColumn{
 			interval, {"busy", medianOf("reads_busy_pct", func(v float64) string { return result.Figure(v) + " %" })},
 			{"staleness", medianOf("staleness_p50_ms", result.Duration)}, {"at worst", worstOf("staleness_max_ms", result.Duration)},
@@ -53,8 +55,9 @@ func archiveLayouts() []archiveLayout {
 		note:         "Loss is the span of acknowledged writes that the restore lacks (RPO). It depends on the upload interval.",
 		postgresNote: " That is archive_timeout for pgBackRest and barman-cloud.",
 		columns: []archiveColumn{
-			{"uploads every", paramDuration("interval_ms", 1)}, {"median loss", medianOf("lost_ms", result.Duration)}, {"worst loss", worstOf("lost_ms", result.Duration)},
-			{"restore", medianOf("restore_ms", result.Duration)}, {"requests/min", medianOf("requests_per_min", result.Count)},
+			{"uploads every", paramDuration("interval_ms", 1)}, {"median loss", medianOf("lost_ms", result.Duration)},
+			{"worst loss", worstOf("lost_ms", result.Duration)}, {"restore", medianOf("restore_ms", result.Duration)},
+			{"requests/min", medianOf("requests_per_min", result.Count)},
 		},
 	}, {
 		experiment: result.BucketOutage, title: "Bucket unreachable", sentence: bucketOutageSentence,
@@ -62,11 +65,13 @@ func archiveLayouts() []archiveLayout {
 		postgresNote: " The slowest commit of pgBackRest and barman-cloud includes WAL segment switches.",
 		columns: []archiveColumn{
 			{"outage", paramDuration("hold_s", 1000)}, {"slowest commit", worstOf("slowest_commit_ms", result.Duration)},
-			{"archive lag", worstOf("lag_max_ms", result.Duration)}, {"catch-up", worstOf("catch_up_ms", result.Duration)}, {"writes lost", worstOf("lost", result.Count)},
+			{"archive lag", worstOf("lag_max_ms", result.Duration)}, {"catch-up", worstOf("catch_up_ms", result.Duration)},
+			{"writes lost", worstOf("lost", result.Count)},
 		},
 	}, {
 		experiment: result.Restore, title: "Full backup and restore", sentence: restoreSentence,
-		note: "Medians. A backup ends when its WAL is archived, a restore when the server accepts writes. The data is generated; pgbench's compresses unusually well.",
+		note: "Medians. A backup ends when its WAL is archived, a restore when the server accepts writes. " +
+			"The data is generated; pgbench's compresses unusually well.",
 		columns: []archiveColumn{
 			{"database", medianOf("database_bytes", result.Megabytes)}, {"stored as", medianOf("backup_bytes", result.Megabytes)},
 			{"backup", medianOf("backup_ms", result.Duration)}, {"restore", medianOf("restore_ms", result.Duration)},
@@ -231,7 +236,8 @@ func speedSentences(groups []result.Group) (sentences []string) {
 			return 0
 		}
 		if backup, restore := ratio("backup_ms"), ratio("restore_ms"); backup > 0 && restore > 0 {
-			sentences = append(sentences, fmt.Sprintf("%s took %.1f times as long as %s to back up and %.1f times as long to restore.", g.Setup, backup, first.Setup, restore))
+			sentences = append(sentences, fmt.Sprintf("%s took %.1f times as long as %s to back up and %.1f times as long to restore.",
+				g.Setup, backup, first.Setup, restore))
 		}
 	}
 	return sentences
@@ -254,7 +260,8 @@ func (h *headline) archivingCostSentence(run *result.Run) string {
 		if !ok || math.IsNaN(r.Lo) {
 			continue
 		}
-		text := fmt.Sprintf("With WAL archiving, a commit of %s took %.2f times as long as without (95 %% confidence interval %.2f–%.2f)", without.name, r.Point, r.Lo, r.Hi)
+		text := fmt.Sprintf("With WAL archiving, a commit of %s took %.2f times as long as without (95 %% confidence interval %.2f–%.2f)",
+			without.name, r.Point, r.Lo, r.Hi)
 		if _, different := result.InterpretRatio(r.Point, r.Lo, r.Hi, result.NoiseOf(run.Noise, "commit", metric, "")); !different {
 			text += ", which is within this run's noise"
 		}

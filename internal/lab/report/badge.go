@@ -2,13 +2,12 @@ package report
 
 import "github.com/holdfast-db/holdfast/internal/lab/result"
 
-// badge is a verdict as a word and a symbol, so that it never hangs on colour.
+// badge shows a verdict as a word and a symbol, so that it does not depend on colour.
 type badge struct{ Word, Symbol, Class string }
 
 func (b badge) label() string { return b.Symbol + " " + b.Word }
 
-// newBadge words a verdict. A group that only measured has promised nothing, so
-// "held" would say too much of it.
+// newBadge returns a verdict's badge. Without a promise, held is shown as "measured".
 func newBadge(verdict string, promised bool) badge {
 	switch {
 	case verdict == result.Held && !promised:
@@ -23,9 +22,7 @@ func newBadge(verdict string, promised bool) badge {
 	return badge{"unknown", "?", "unknown"}
 }
 
-// faultBadge is newBadge for something that was promised, with what it lost and
-// whether it stopped for good: a promise to lose so much is kept by who loses that
-// or takes no writes any more, but nobody should read that as "nothing happened".
+// faultBadge shows a kept promise as "lossy" or "stopped" if the setup lost writes or stayed down.
 func faultBadge(verdict string, lost float64, stopped bool) badge {
 	switch {
 	case verdict == result.Held && lost > 0:
@@ -51,7 +48,7 @@ func groupBadge(g *result.Group) badge {
 	return faultBadge(g.Verdict(), lost.Sum, g.Stopped())
 }
 
-// badgeOrder is from what needs a decision first to what needs none.
+// badgeOrder lists the badges, most urgent first.
 var badgeOrder = []string{"broken", "unknown", "invalid", "stopped", "lossy", "held", "measured"}
 
 // badgeLegend explains every badge.

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"html/template"
 	"slices"
@@ -65,23 +66,11 @@ func (g groupBreakdown) part(name, absent string) cellValue {
 	return cellValue{Main: absent}
 }
 
-// partClass is the look of a part, by its name.
+// partClass returns the CSS class of a latency component.
 func partClass(name string) string {
-	switch name {
-	case result.PartFlush:
-		return "p0"
-	case result.PartReplication:
-		return "p1"
-	case result.PartLocks:
-		return "p2"
-	case result.PartReads:
-		return "p4"
-	case result.PartWrites:
-		return "p5"
-	case result.PartCPU:
-		return "p6"
-	}
-	return "p3"
+	return cmp.Or(map[string]string{
+		result.PartFlush: "p0", result.PartReplication: "p1", result.PartLocks: "p2", result.PartReads: "p4", result.PartWrites: "p5", result.PartCPU: "p6",
+	}[name], "p3")
 }
 
 func partsCharts(groups []result.Group) []partsChart {
@@ -96,14 +85,14 @@ func partsCharts(groups []result.Group) []partsChart {
 }
 
 func newPartsChart(title string, groups []*result.Group) (c partsChart, ok bool) {
-	shown := c.draw(groups, result.CommitBreakdown, onWithSpecials)
+	shown := c.draw(groups, result.CommitBreakdown, commitLabel)
 	c.Title, c.Caption = title, "Mean transaction latency in ms "+c.Caption
 	c.Locks = slices.ContainsFunc(shown, func(g groupBreakdown) bool { return len(g.Parts) == 4 })
 	c.Table = table{Name: "Parts of a transaction, " + title, Class: "wide", Caption: wording{
 		Text: "Commit latency breakdown, " + title + " (ms; means with 95 % intervals, from sampled wait events; 1 flush: as timed by the disk)",
 	}}
 	for _, g := range shown {
-		disk, kind, diskFlush := diskAndSpecials(g.Group), mark(g.Simulated), cellValue{Main: notMeasured}
+		disk, kind, diskFlush := commitDiskLabel(g.Group), mark(g.Simulated), cellValue{Main: notMeasured}
 		if g.DiskFlush != nil {
 			diskFlush = partValue(*g.DiskFlush)
 		}
@@ -119,23 +108,18 @@ func newPartsChart(title string, groups []*result.Group) (c partsChart, ok bool)
 		)
 		if rest := g.Parts[len(g.Parts)-1]; rest.Ms < 0 {
 			c.Notes = append(c.Notes, fmt.Sprintf("%s: the components exceed the total by %s ms because of sampling error.",
-				onWithSpecials(g.Group), result.Figure(-rest.Ms)))
+				commitLabel(g.Group), result.Figure(-rest.Ms)))
 		}
 	}
 	return c, len(shown) > 0
 }
 
-// diskAndSpecials is what tells a group from others of its setup, without the clients.
-func diskAndSpecials(g *result.Group) string {
-	name := onWithSpecials(g)
-	if rest, ok := strings.CutPrefix(name, g.Setup+" on "); ok {
-		return rest
-	}
-	return name
+// commitDiskLabel is commitLabel without the setup's name.
+func commitDiskLabel(g *result.Group) string {
+	return strings.TrimPrefix(commitLabel(g), g.Setup+" on ")
 }
 
-// reachOf is how far the whisker of the whole goes, within reason: an interval
-// of two repetitions can be many times as wide as what it is about.
+// reachOf returns the end of the total's whisker. It is capped, because few repetitions give very wide intervals.
 func reachOf(m result.Breakdown) float64 {
 	if !m.Total.Bounded() {
 		return m.Total.Ms
@@ -147,9 +131,9 @@ func reachOf(m result.Breakdown) float64 {
 func partValue(p result.Part) cellValue {
 	v := cellValue{Main: partText(p.Ms)}
 	if p.Name != result.PartRest && p.Lo < 0 {
-		p.Lo = 0 // nobody waits for less than no time; the rest is a difference
+		p.Lo = 0 // only the remainder can be negative
 	}
-	if p.Bounded() && (p.Ms != 0 || p.Hi != 0) {
+	if allZero := p.Ms == 0 && p.Hi == 0; p.Bounded() && !allZero {
 		v.Spread = partText(p.Lo) + "–" + partText(p.Hi)
 		if p.Lo < 0 {
 			v.Spread = partText(p.Lo) + " to " + partText(p.Hi)
@@ -171,8 +155,7 @@ func partText(ms float64) string {
 	return strings.Replace(result.Figure(ms), "-", "−", 1)
 }
 
-// labelFrom is the share of the track from which a part has room for its figure
-// at the narrowest that the page gets.
+// labelFrom is the share of the track that a part needs to fit its label on a phone.
 const labelFrom = 0.17
 
 func partsTrack(axis scale, ticks []float64, m result.Breakdown) template.HTML {
@@ -199,8 +182,7 @@ func partsTrack(axis scale, ticks []float64, m result.Breakdown) template.HTML {
 		}
 		at += p.Ms
 	}
-	// The interval of each part stands at its end, below the bar; that of the
-	// whole above it.
+	// Each part's interval is below the bar, and the total's is above it.
 	at = 0
 	for _, p := range m.Parts {
 		at += max(p.Ms, 0)
@@ -225,18 +207,12 @@ func whisker(b *strings.Builder, axis scale, lo, hi float64, top, bottom int) {
 
 // partsLegend are the parts in words.
 func partsLegend(charts []partsChart) []legendEntry {
-	var out []legendEntry
-	locks := slices.ContainsFunc(charts, func(c partsChart) bool { return c.Locks })
-	for _, p := range []struct{ name, text string }{
-		{result.PartFlush, "flush: waiting for the primary's WAL flush, including group commit"},
-		{result.PartReplication, "replication: waiting for a standby to acknowledge"},
-		{result.PartLocks, "row locks: waiting for other transactions"},
-		{result.PartRest, "other: CPU, page I/O, client and round trips"},
-	} {
-		if p.name == result.PartLocks && !locks {
-			continue
-		}
-		out = append(out, colourKey(partClass(p.name), p.text))
+	legend := []legendEntry{
+		colourKey(partClass(result.PartFlush), "flush: waiting for the primary's WAL flush, including group commit"),
+		colourKey(partClass(result.PartReplication), "replication: waiting for a standby to acknowledge"),
 	}
-	return out
+	if slices.ContainsFunc(charts, func(c partsChart) bool { return c.Locks }) {
+		legend = append(legend, colourKey(partClass(result.PartLocks), "row locks: waiting for other transactions"))
+	}
+	return append(legend, colourKey(partClass(result.PartRest), "other: CPU, page I/O, client and round trips"))
 }

@@ -10,9 +10,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// FindCell finds one cell by its anchor in the page (cell-…, with or without the
-// #) or by its number in the study's plan. The error says which there are, where
-// a number stands for several.
+// FindCell returns a cell and its anchor. name is an anchor (cell-…, with or without #) or a
+// number in the study's plan. If several cells have that number, the error lists them.
 func FindCell(run *result.Run, name string) (*result.Cell, string, error) {
 	groups := result.Groups(run)
 	ids := newCellIDs(groups)
@@ -23,7 +22,8 @@ func FindCell(run *result.Run, name string) (*result.Cell, string, error) {
 	var names []string
 	for i := range groups {
 		for _, c := range groups[i].Cells {
-			if id := ids[c]; byNumber && c.Planned == number && number > 0 || id == name || id == "cell-"+name {
+			hasNumber := byNumber && number > 0 && c.Planned == number
+			if id := ids[c]; hasNumber || id == name || id == "cell-"+name {
 				found, names = append(found, c), append(names, id)
 			}
 		}
@@ -56,7 +56,7 @@ type cellContent struct {
 	Params                []pair
 	Fault                 *faultCell
 	Chart                 template.HTML
-	Courses               *courses
+	Timelines             *faultTimelines
 	PhaseLegend, Legend   []legendEntry
 	Parts                 []partsChart
 	PartsLegend           []legendEntry
@@ -88,9 +88,9 @@ func newCellContent(run *result.Run, c *result.Cell, id string) *cellContent {
 	}
 	if g.IsFault() {
 		f := newFaultGroup(g, cellIDs{g.Cells[0]: id}, "", false)
-		p.Fault, p.Chart, p.Courses, p.Evidence = &f.Cells[0], f.Chart, f.Courses, f.Evidence
-		if f.Courses != nil {
-			f.Courses.Caption = "Timeline."
+		p.Fault, p.Chart, p.Timelines, p.Evidence = &f.Cells[0], f.Chart, f.Timelines, f.Evidence
+		if f.Timelines != nil {
+			f.Timelines.Caption = "Timeline."
 		}
 		p.PhaseLegend, p.Legend = phaseLegend([]faultGroup{f}), fateLegend()
 		p.CCDFs = faultCCDFs(groups)

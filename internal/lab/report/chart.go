@@ -149,5 +149,6 @@ type legendEntry struct {
 
 // colourKey is a legend entry for the areas of one CSS class.
 func colourKey(class, name string) legendEntry {
-	return legendEntry{svg(fmt.Sprintf(`<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`, class)), name}
+	const key = `<svg class="key" width="22" height="12" aria-hidden="true"><rect class="%s" width="22" height="12"/></svg>`
+	return legendEntry{svg(fmt.Sprintf(key, class)), name}
 }

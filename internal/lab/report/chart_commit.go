@@ -3,6 +3,7 @@ package report
 import (
 	"fmt"
 	"html/template"
+	"maps"
 	"slices"
 	"strings"
 
@@ -66,7 +67,7 @@ func dotPlots(groups []result.Group, noise []result.Noise) []dotPlot {
 			if text := noiseText(band); text != "" && !slices.Contains(bands, text) {
 				bands = append(bands, text)
 			}
-			d.Bars = append(d.Bars, dotRow{Label: onWithSpecials(g), Mark: mark(g.Simulated), Value: result.Figure(s.Median),
+			d.Bars = append(d.Bars, dotRow{Label: commitLabel(g), Mark: mark(g.Simulated), Value: result.Figure(s.Median),
 				Track: dotTrack(axis, ticks, values, s.Median, band)})
 		}
 		d.Caption = dotCaption(bands)
@@ -96,14 +97,10 @@ func noiseText(noise float64) string {
 	return "± " + result.PercentUp(noise)
 }
 
-// onWithSpecials names a commit group in a chart that holds one number of clients.
-func onWithSpecials(g *result.Group) string {
-	params := map[string]any{}
-	for k, v := range g.Params {
-		if k != "clients" {
-			params[k] = v
-		}
-	}
+// commitLabel names a commit group in a chart that holds one number of clients.
+func commitLabel(g *result.Group) string {
+	params := maps.Clone(g.Params)
+	delete(params, "clients")
 	name := result.On(g.Setup, params)
 	for _, c := range []string{result.Conditions(params), g.Extra} {
 		if c != "" {
@@ -212,7 +209,7 @@ func newCCDF(title, what string, groups []*result.Group, merged []*hdr.Histogram
 	c := ccdf{Title: title, What: what, Table: table{Name: "Latency, " + title}}
 	for i, h := range merged {
 		p.path(fmt.Sprintf("curve k%d", i), ccdfPath(p, h))
-		setup := col("", "Setup").label(onWithSpecials(groups[i])).marked(mark(groups[i].Simulated))
+		setup := col("", "Setup").label(commitLabel(groups[i])).marked(mark(groups[i].Simulated))
 		setup.Swatch = swatch(i)
 		c.Table.add(
 			setup, col("", what).number(result.Count(float64(h.TotalCount()))),

@@ -190,7 +190,8 @@ func (p *plot) marks(phases []phase) {
 		lastAt[row] = f
 		x := p.xPercent(at)
 		y := 12 + 20*row
-		fmt.Fprintf(&p.over, `<line class="ev" x1="%s" x2="%s" y1="%d" y2="%s"/><circle class="evc" cx="%s" cy="%d" r="8"/><text class="evt" x="%s" y="%d" dy=".35em">%d</text>`,
+		fmt.Fprintf(&p.over, `<line class="ev" x1="%s" x2="%s" y1="%d" y2="%s"/><circle class="evc" cx="%s" cy="%d" r="8"/>`+
+			`<text class="evt" x="%s" y="%d" dy=".35em">%d</text>`,
 			x, x, y, num(p.height), x, y, x, y, ph.Number)
 	}
 }
@@ -254,7 +255,8 @@ func miniChart(c *result.Cell, s span, ticks int) template.HTML {
 	p := &plot{height: 44, x: scale{lo: s.from, hi: s.to}, y: scale{hi: s.top}}
 	d := areaPath(p, s, bins(c, s))
 	var b strings.Builder
-	fmt.Fprintf(&b, `<svg class="mini" width="100%%" height="46" role="img" aria-label="acknowledged writes per second"><svg viewBox="0 0 1000 100" width="100%%" height="44" preserveAspectRatio="none"><path class="area" d="%s"/></svg>`, d)
+	fmt.Fprintf(&b, `<svg class="mini" width="100%%" height="46" role="img" aria-label="acknowledged writes per second">`+
+		`<svg viewBox="0 0 1000 100" width="100%%" height="44" preserveAspectRatio="none"><path class="area" d="%s"/></svg>`, d)
 	if s.from <= 0 && s.to >= 0 {
 		x := p.xPercent(0)
 		fmt.Fprintf(&b, `<line class="cut" x1="%s" x2="%s" y2="46"/>`, x, x)
@@ -264,7 +266,8 @@ func miniChart(c *result.Cell, s span, ticks int) template.HTML {
 		fmt.Fprintf(&b, `<line class="ack" x1="%s" x2="%s" y1="30" y2="46"/>`, x, x)
 	}
 	for i, e := range c.Events {
-		if at := e.AtMs / 1000; i < ticks && at >= s.from && at <= s.to && e.AtMs != 0 {
+		at := e.AtMs / 1000
+		if inSpan := at >= s.from && at <= s.to; i < ticks && inSpan && e.AtMs != 0 {
 			x := p.xPercent(at)
 			fmt.Fprintf(&b, `<line class="tick" x1="%s" x2="%s" y2="7"/>`, x, x)
 		}

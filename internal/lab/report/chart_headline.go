@@ -76,7 +76,7 @@ func newWriteTimeline(c *result.Cell) writeTimeline {
 	end := max(c.Metrics["again_ms"], outage)
 	t := writeTimeline{down: (end - downtime) / 1000, up: end / 1000}
 	for _, s := range c.Series[1 : len(c.Series)-1] { // the first and last seconds are partial
-		if s.Acked == 0 || s.T < -secondsBefore || s.T > t.up+secondsAfter || !drawable(s.T) {
+		if outside := s.T < -secondsBefore || s.T > t.up+secondsAfter; s.Acked == 0 || outside || !drawable(s.T) {
 			continue
 		}
 		before, after := clamp(t.down-s.T), clamp(s.T+1-t.up)

@@ -37,7 +37,7 @@ func commitTable(groups []result.Group) table {
 		if len(g.Usable()) < len(g.Cells) {
 			runs += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
 		}
-		disk, kind := diskAndSpecials(g), mark(g.Simulated)
+		disk, kind := commitDiskLabel(g), mark(g.Simulated)
 		t.add(
 			setupField(g.Setup, disk, kind), diskField(disk, kind),
 			col("clients", "clients").number(result.ParamText(g.Params["clients"])),
@@ -72,7 +72,7 @@ func costTable(groups []result.Group) table {
 		if !cpu && !memory && !onDisk {
 			continue
 		}
-		disk, kind := diskAndSpecials(g), mark(g.Simulated)
+		disk, kind := commitDiskLabel(g), mark(g.Simulated)
 		t.add(
 			setupField(g.Setup, disk, kind), diskField(disk, kind),
 			col("clients", "clients").number(result.Count(clientsOf(g))),
@@ -118,7 +118,7 @@ func commitCellTable(groups []result.Group, ids cellIDs) table {
 			for _, p := range breakdown.Parts {
 				parts = append(parts, partText(p.Ms))
 			}
-			title := col("", "Cell").label(fmt.Sprintf("%s, %s, #%d", onWithSpecials(g), clientsText(clientsOf(g)), c.Repetition))
+			title := col("", "Cell").label(fmt.Sprintf("%s, %s, #%d", commitLabel(g), clientsText(clientsOf(g)), c.Repetition))
 			title.Link = ids[c]
 			r := t.add(
 				title.marked(mark(c.Simulated)),

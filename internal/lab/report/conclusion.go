@@ -91,7 +91,9 @@ func (h *headline) latencySentence(run *result.Run, subject *headlineRow) string
 // compareLatency states the quotient of two rows' latencies, or why it decides nothing.
 func compareLatency(run *result.Run, a, b *headlineRow) string {
 	const metric = "latency_mean_ms"
-	if a == b || a.Mark != b.Mark || loadText(a.commit) != loadText(b.commit) || len(a.commit.Values(metric)) == 0 || len(b.commit.Values(metric)) == 0 {
+	sameConditions := a.Mark == b.Mark && loadText(a.commit) == loadText(b.commit)
+	measured := len(a.commit.Values(metric)) > 0 && len(b.commit.Values(metric)) > 0
+	if a == b || !sameConditions || !measured {
 		return ""
 	}
 	if stats.Median(a.commit.Values(metric)) > stats.Median(b.commit.Values(metric)) {
@@ -110,9 +112,11 @@ func compareLatency(run *result.Run, a, b *headlineRow) string {
 		return fmt.Sprintf("The machine was too busy (%s) to tell whether %s commits faster than %s (ratio %s, %s)",
 			run.Environment["overload"], a.name, b.name, ratioText(r.Point), interval)
 	case r.Hi/r.Lo > wideInterval:
-		return fmt.Sprintf("%d repetitions are too few to tell whether %s commits faster than %s (ratio %s, %s)", r.N, a.name, b.name, ratioText(r.Point), interval)
+		return fmt.Sprintf("%d repetitions are too few to tell whether %s commits faster than %s (ratio %s, %s)",
+			r.N, a.name, b.name, ratioText(r.Point), interval)
 	}
-	return fmt.Sprintf("The difference in commit latency between %s and %s is within this run's noise (ratio %s, %s)", b.name, a.name, ratioText(r.Point), interval)
+	return fmt.Sprintf("The difference in commit latency between %s and %s is within this run's noise (ratio %s, %s)",
+		b.name, a.name, ratioText(r.Point), interval)
 }
 
 // wideInterval is the quotient of an interval's ends from which it may hide a large difference.
@@ -138,8 +142,9 @@ func (r *headlineRow) faultSentence() string {
 		return ""
 	}
 	text := fmt.Sprintf("In %s, %s lost %s", faultCount(r.faults), r.name, countOf(lost.Sum, "acknowledged write", "acknowledged writes"))
-	if r.timed == nil || r.recoveryMode() != result.RecoveryAutomatic || len(r.timed.Cells) != len(r.faults.Cells) ||
-		slices.ContainsFunc(r.timed.Usable(), func(c *result.Cell) bool { return c.Stopped() || c.Metrics["not_taken_over"] > 0 }) {
+	allTimed := r.timed != nil && len(r.timed.Cells) == len(r.faults.Cells)
+	stayedDown := func(c *result.Cell) bool { return c.Stopped() || c.Metrics["not_taken_over"] > 0 }
+	if !allTimed || r.recoveryMode() != result.RecoveryAutomatic || slices.ContainsFunc(r.timed.Usable(), stayedDown) {
 		return text
 	}
 	if _, timed := r.timed.Downtimes(); timed && !r.timed.RepeatsInLoad() {
@@ -229,7 +234,8 @@ func (h *headline) notes() []string {
 		notes = append(notes, glued(lag))
 	}
 	if slices.ContainsFunc(h.Rows, func(r headlineRow) bool { return r.timed != nil && r.timed.WaitsForOperator() }) {
-		notes = append(notes, "Manual: the database stays down until someone restarts it or promotes a standby. Here a script did that immediately; the full report has its timings.")
+		notes = append(notes, "Manual: the database stays down until someone restarts it or promotes a standby. "+
+			"Here a script did that immediately; the full report has its timings.")
 	}
 	return notes
 }

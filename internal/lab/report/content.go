@@ -100,7 +100,8 @@ func newSummary(run *result.Run, groups []result.Group) *content {
 		c.Warnings = append(c.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
 	}
 	if factsOf(groups).processKill {
-		c.Warnings = append(c.Warnings, "This was a process kill, not a power cut. It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
+		c.Warnings = append(c.Warnings, "This was a process kill, not a power cut. "+
+			"It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
 	}
 	c.Warnings = append(c.Warnings, failedTransactions(groups)...)
 	if line := selftestLine(run); line != "" && c.Reproduction == nil { // its conclusion names the controls
@@ -127,8 +128,8 @@ func failedTransactions(groups []result.Group) (warnings []string) {
 		}
 	}
 	for _, script := range sorted(worst) {
-		warnings = append(warnings, fmt.Sprintf("Up to %.0f %% of the transactions of %s ended in a serialization failure or a deadlock. The figures count only the others.",
-			worst[script], script))
+		warnings = append(warnings, fmt.Sprintf("Up to %.0f %% of the transactions of %s ended in a serialization failure or a deadlock. "+
+			"The figures count only the others.", worst[script], script))
 	}
 	return warnings
 }
@@ -185,7 +186,7 @@ func newContent(run *result.Run) *content {
 	return c
 }
 
-// kindOf tells whether the run's numbers are simulated, real, or some of both.
+// kindOf returns "simulated", "real" or "mixed".
 func kindOf(run *result.Run) string {
 	simulated := 0
 	for i := range run.Cells {
@@ -216,8 +217,7 @@ func when(run *result.Run) (started, took string) {
 	return started, took
 }
 
-// cellsText counts the cells as the study's plan does, and the measurements that
-// came of them where that is another number.
+// cellsText counts the planned cells, and also the measurements if there are more of those.
 func cellsText(run *result.Run) string {
 	planned, all := result.Planned(run), len(run.Cells)
 	text := result.Count(float64(planned)) + " cells"

@@ -62,7 +62,8 @@ func newDiskComparison(groups []*result.Group, seed uint64) (c diskComparison, o
 		c.Title, metric, claim, publishedRatio = "VACUUM", "vacuum_s", "VACUUM on %s takes %s times as long as on %s", fast.VacuumSeconds/slow.VacuumSeconds
 		row("time, s", metric, fast.VacuumSeconds, slow.VacuumSeconds)
 	case backlogExperiment:
-		c.Title, metric, claim, publishedRatio = "Logical backlog", "drain_s", "The subscriber on %s takes %s times as long as on %s", fast.BacklogSeconds/slow.BacklogSeconds
+		c.Title, metric, claim = "Logical backlog", "drain_s", "The subscriber on %s takes %s times as long as on %s"
+		publishedRatio = fast.BacklogSeconds / slow.BacklogSeconds
 		row("time to catch up, s", metric, fast.BacklogSeconds, slow.BacklogSeconds)
 	default:
 		c.Title, metric, claim, publishedRatio = "Storage-bound load", "tps", "%s has %s times the throughput of %s", fast.TPS/slow.TPS

@@ -10,8 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// faultGroup is the section of one fault group: a sentence, the group's chart
-// and phases, and every cell.
+// faultGroup is the section of one fault group: its sentence, charts and cells.
 type faultGroup struct {
 	badge
 	Scripted                  bool
@@ -21,7 +20,7 @@ type faultGroup struct {
 	From, To                  string // of the charts' time
 	Chart                     template.HTML
 	Phases                    table
-	Courses                   *courses // nil where nothing of them was measured
+	Timelines                 *faultTimelines // nil if none was measured
 	Recovery, Evidence        string
 	CellCount                 string
 	Cells                     []faultCell
@@ -40,23 +39,18 @@ type faultCell struct {
 	Events, More      []pair
 }
 
-// maxRecoveries is how many ways of coming back are spelled out for a group.
+// maxRecoveries limits the distinct recovery sentences of a group.
 const maxRecoveries = 3
 
-// briefFrom is the number of fault cells from which those that held say less, so
-// that a run of hundreds stays a page that one can send.
+// briefFrom is the number of fault cells above which held ones omit details, to keep the page small.
 const briefFrom = 150
 
-// openUpTo is the number of cells that a group shows without being asked.
+// openUpTo is the largest number of cells that a group shows unfolded.
 const openUpTo = 8
 
 func faultGroups(run *result.Run, groups []result.Group, ids cellIDs) []faultGroup {
-	summary := run.Summary
-	if len(summary) == 0 {
-		summary = result.Summarise(run)
-	}
 	sentences := map[string]string{}
-	for _, s := range summary {
+	for _, s := range summaryOf(run) {
 		if s.Experiment != "" {
 			key := result.Key(&result.Cell{Setup: s.Setup, Experiment: s.Experiment, Params: s.Params})
 			sentences[key] = strings.TrimPrefix(s.Sentence, result.On(s.Setup, s.Params)+": ")
@@ -98,23 +92,19 @@ func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) fa
 		f.Chart = secondsChart(g, s, events)
 		f.Top, f.From, f.To = tickText(s.top), signed(s.from)+" s", signed(s.to)+" s"
 	}
-	course, courseScale := newCourses(g)
-	f.Courses = course
+	var timelineScale scale
+	f.Timelines, timelineScale = newFaultTimelines(g)
 	recoveries, evidence := map[string]bool{}, map[string]bool{}
 	for _, c := range g.Cells {
 		if c.Recovery != "" {
 			recoveries[c.Recovery] = true
 		}
-		if c.Evidence != "" {
-			text := c.Evidence
-			if c.Silent {
-				text += ", silent"
-			} else {
-				text += ", not silent"
-			}
-			evidence[text] = true
+		if c.Evidence != "" && c.Silent {
+			evidence[c.Evidence+", silent"] = true
+		} else if c.Evidence != "" {
+			evidence[c.Evidence+", not silent"] = true
 		}
-		f.Cells = append(f.Cells, newFaultCell(c, ids[c], s, ok, courseScale, brief))
+		f.Cells = append(f.Cells, newFaultCell(c, ids[c], s, ok, timelineScale, brief))
 	}
 	ways := sorted(recoveries)
 	if n := len(ways); n > maxRecoveries {
@@ -135,11 +125,13 @@ func phaseTable(phases []phase) table {
 	return t
 }
 
-func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale, brief bool) faultCell {
-	f := faultCell{badge: cellBadge(c, true), ID: id, Title: fmt.Sprintf("repetition %d", c.Repetition), Why: reasonOf(c, true), Recovery: c.Recovery, History: c.History}
+func newFaultCell(c *result.Cell, id string, s span, charted bool, timelineScale scale, brief bool) faultCell {
+	f := faultCell{badge: cellBadge(c, true), ID: id, Title: fmt.Sprintf("repetition %d", c.Repetition), Why: reasonOf(c, true)}
+	f.Recovery, f.History = c.Recovery, c.History
+	abridged := brief && c.Verdict == result.Held
 	if charted {
 		ticks := 20
-		if brief && c.Verdict == result.Held {
+		if abridged {
 			ticks = 6
 		}
 		f.Chart = miniChart(c, s, ticks)
@@ -148,13 +140,14 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 	f.Strip, f.Fates = strip, strings.Join(counts, " · ")
 	f.Bars = phaseBars(c)
 	for i := range f.Bars {
-		f.Bars[i].draw(course, 8)
+		f.Bars[i].draw(timelineScale, 8)
 	}
 	var parts []string
 	for _, m := range []struct{ name, text string }{
 		{"acked", "%s acknowledged"}, {"lost", "%s lost"}, {"lost_ms", "over %s ms"},
 	} {
-		if v, ok := c.Metrics[m.name]; ok && (m.name != "lost_ms" || c.Metrics["lost"] > 0) {
+		relevant := m.name != "lost_ms" || c.Metrics["lost"] > 0
+		if v, ok := c.Metrics[m.name]; ok && relevant {
 			parts = append(parts, fmt.Sprintf(m.text, result.Count(v)))
 		}
 	}
@@ -169,19 +162,15 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 		}
 		f.Events = append(f.Events, pair{at, e.What})
 	}
-	if brief && c.Verdict == result.Held && len(f.Bars) > 0 {
-		f.Events = nil // its course says what came when
+	if abridged && len(f.Bars) > 0 {
+		f.Events = nil // its timeline shows them
 	}
 	for _, name := range sorted(c.Metrics) {
-		switch name {
-		case "acked", "lost", "lost_ms", "outage_ms":
-		default:
-			if !brief || c.Verdict != result.Held {
-				f.More = append(f.More, pair{metricName(name), result.Figure(c.Metrics[name])})
-			}
+		if inLine := slices.Contains([]string{"acked", "lost", "lost_ms", "outage_ms"}, name); !inLine && !abridged {
+			f.More = append(f.More, pair{metricName(name), result.Figure(c.Metrics[name])})
 		}
 	}
-	if c.Recovery != "" && (!brief || c.Verdict != result.Held) {
+	if c.Recovery != "" && !abridged {
 		f.More = append(f.More, pair{"recovery", c.Recovery})
 	}
 	if c.History != "" {
@@ -194,7 +183,7 @@ func newFaultCell(c *result.Cell, id string, s span, charted bool, course scale,
 type faultRow struct {
 	badge
 	Setup, Disk, Mark, Fault, Conditions string
-	Cuts                                 string // judged, of how many if not all
+	FaultCount                           string // "3", or "2 of 3" if some gave no result
 	Acked, Lost, LostMs                  string
 	LostClass                            string // "", "some" when allowed, "some bad" when not
 	Outage, Gap                          cellValue
@@ -208,10 +197,10 @@ func newFaultRow(g *result.Group) faultRow {
 	one, _ := result.FaultNoun(g.Fault(), g.Experiment)
 	row := faultRow{
 		badge: groupBadge(g), Setup: g.Setup, Disk: result.DiskLabel(g.Params), Mark: mark(g.Simulated),
-		Fault: one, Conditions: g.Conditions(), Cuts: result.Count(float64(result.CountFaults(usable...))), Promise: cmp.Or(g.Promise().Words(), "–"),
+		Fault: one, Conditions: g.Conditions(), FaultCount: result.Count(float64(result.CountFaults(usable...))), Promise: cmp.Or(g.Promise().Words(), "–"),
 	}
 	if len(usable) < len(g.Cells) {
-		row.Cuts += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
+		row.FaultCount += " of " + result.Count(float64(result.CountFaults(g.Cells...)))
 	}
 	total := func(metric string) string {
 		if s, ok := g.Spread(metric); ok {
@@ -278,7 +267,7 @@ func faultTable(groups []result.Group) table {
 		}
 		t.add(
 			col("setup", "Setup").label(r.Setup).small(r.Disk+", "+r.Mark), diskField(r.Disk, r.Mark), fault,
-			col("faults", "faults").number(r.Cuts),
+			col("faults", "faults").number(r.FaultCount),
 			col("", "acked").number(r.Acked),
 			col("lost", "lost").loss(r.Lost, r.LostClass),
 			col("unknown", "outcome\nunknown").number(r.Unknown),

@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// ladder is what a flush costs on one disk: pattern × direct down, call across.
+// ladder is the flush latency of one disk: a row per write pattern and I/O mode, and a column per sync call.
 type ladder struct {
 	Title, Mark string
 	Where       string // whose host it was measured on
@@ -28,7 +28,7 @@ type ladderCell struct {
 	P50, P99 string
 	Bar      float64  // length in rem, barRem for the ladder's slowest p50
 	IDs      []string // anchors of its repetitions
-	Bad      badge    // set when the figure discarded as invalid
+	Bad      badge    // shown if no repetition was usable
 }
 
 func ladders(groups []result.Group, ids cellIDs) []ladder {

@@ -122,13 +122,14 @@ func newHeadlineRow(groups []*result.Group, clients float64, timed func(*result.
 	r := headlineRow{Label: id, ID: id, name: id, Mark: mark(groups[0].Simulated)}
 	var faults []*result.Group
 	for _, g := range groups {
-		switch n, _ := result.Number(g.Params["clients"]); {
+		switch {
 		case g.IsFault():
 			faults = append(faults, g)
-			if timed(g) && len(g.Usable()) > 0 && (r.timed == nil || lagOf(g.Params) < lagOf(r.timed.Params)) {
+			leastLag := r.timed == nil || lagOf(g.Params) < lagOf(r.timed.Params)
+			if timed(g) && len(g.Usable()) > 0 && leastLag {
 				r.timed = g
 			}
-		case g.Experiment == "commit" && n == clients && r.commit == nil:
+		case g.Experiment == "commit" && clientsOf(g) == clients && r.commit == nil:
 			r.commit = g
 		}
 	}
@@ -194,7 +195,7 @@ func downtimeText(g *result.Group, hideScripted bool) string {
 	switch t, ok := g.Downtimes(); {
 	case g.Stopped():
 		return "did not recover"
-	case g.WaitsForOperator() && (hideScripted || !ok):
+	case g.WaitsForOperator() && hideScripted, g.WaitsForOperator() && !ok:
 		return untilOperator
 	case !ok:
 		return "not timed"

@@ -92,8 +92,7 @@ func newDiskChart(name, kind string, groups []*result.Group) diskChart {
 	return d
 }
 
-// opsBySecond is the median over the repetitions by second of the load, -1 where
-// none has one.
+// opsBySecond returns the median IOPS of the repetitions for each second, or -1 if none has a sample.
 func opsBySecond(g *result.Group) (values []float64, seconds float64) {
 	at := map[int][]float64{}
 	last := -1

@@ -93,7 +93,8 @@ func simulatedHow(run *result.Run, groups []result.Group) []string {
 	}
 	lines := slices.Clone(run.Simulation())
 	if slices.ContainsFunc(run.Cells, func(c result.Cell) bool { return c.Versions["versitygw"] != "" }) {
-		lines = append(lines, "Bucket: a real S3 server (versitygw) on this machine, with its objects in memory. A remote bucket adds its upload time to the data loss and limits backup speed.")
+		lines = append(lines, "Bucket: a real S3 server (versitygw) on this machine, with its objects in memory. "+
+			"A remote bucket adds its upload time to the data loss and limits backup speed.")
 	}
 	return lines
 }
@@ -116,18 +117,22 @@ func notProven(run *result.Run, groups []result.Group) []string {
 		switch {
 		case f.cleanCuts == 0:
 		case f.cleanCuts < result.MinTrialsForRisk:
-			lines = append(lines, fmt.Sprintf("This run has too few faults of one kind to estimate the risk of a loss. That takes at least %d: raise --repeat.", result.MinTrialsForRisk))
+			lines = append(lines, fmt.Sprintf("This run has too few faults of one kind to estimate the risk of a loss. "+
+				"That takes at least %d: raise --repeat.", result.MinTrialsForRisk))
 		default:
-			lines = append(lines, fmt.Sprintf("Rare losses can go undetected. With 0 of %s faults losing data, the probability of loss is below %s (95 %% confidence, exact binomial, assuming independent and identical trials).",
+			lines = append(lines, fmt.Sprintf("Rare losses can go undetected. With 0 of %s faults losing data, the probability of loss is below %s "+
+				"(95 %% confidence, exact binomial, assuming independent and identical trials).",
 				result.Count(float64(f.cleanCuts)), result.PercentUp(result.UpperBound(0, f.cleanCuts))))
 		}
 		if len(f.neverBehind) > 0 {
-			lines = append(lines, fmt.Sprintf("The power cuts do not show that replication is safe for %s. No standby was behind, and without lag even asynchronous replication rarely loses a write. Set lag_ms in the study to add lag.",
+			lines = append(lines, fmt.Sprintf("The power cuts do not show that replication is safe for %s. "+
+				"No standby was behind, and without lag even asynchronous replication rarely loses a write. Set lag_ms in the study to add lag.",
 				strings.Join(f.neverBehind, ", ")))
 		}
 		lines = append(lines, "Only the listed faults were tested. Others, such as corrupt sectors or operator errors, may have different results.")
 		if f.loud {
-			lines = append(lines, "Some faults were not silent. A killed process closes its connections, so peers detect it sooner than a host that loses power.")
+			lines = append(lines, "Some faults were not silent. "+
+				"A killed process closes its connections, so peers detect it sooner than a host that loses power.")
 		}
 		if f.processKill {
 			lines = append(lines, "A process kill does not test durability: the kernel still writes unflushed data to disk.")

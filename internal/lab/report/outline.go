@@ -83,9 +83,9 @@ func cellOutline(c *cellContent) *outline {
 	if c.Promise != "" {
 		o.add(paragraph{"  ", "  ", "allowed loss: " + c.Promise})
 	}
-	if c.Courses != nil {
+	if c.Timelines != nil {
 		o.add(heading("Timeline"))
-		for _, b := range c.Courses.Rows {
+		for _, b := range c.Timelines.Rows {
 			o.indented(b.Label + ": " + b.Line)
 		}
 	}
@@ -187,9 +187,9 @@ func (o *outline) faults(c *content) {
 	o.add(c.Faults)
 	o.tables(c.Timelines)
 	for _, g := range c.Groups {
-		if g.Courses != nil {
+		if g.Timelines != nil {
 			o.add(blankLine{}, paragraph{rest: "  ", text: g.Title + tilde(g.Mark) + ":"})
-			o.indented(g.Courses.Extremes...)
+			o.indented(g.Timelines.Extremes...)
 		}
 	}
 	o.paragraphs("", "  ", c.Recoveries)

@@ -32,7 +32,7 @@ type overviewRow struct {
 	Setup, Disk, Mark   string
 	Mean, P50, P99, TPS cellValue
 	CommitRuns          int
-	Cuts                string
+	FaultCount          string
 	Acked, Lost         string
 	LostClass           string
 	LostMs              string
@@ -49,7 +49,7 @@ func keyOf(g *result.Group) baseKey {
 	return baseKey{g.Setup, result.DiskLabel(g.Params), g.Simulated}
 }
 
-// bases sorts the groups by setup and disk, in the order of the groups.
+// bases partitions the groups by setup and disk, and keeps their order.
 func bases(groups []result.Group) (keys []baseKey, byBase map[baseKey][]*result.Group) {
 	byBase = map[baseKey][]*result.Group{}
 	for i := range groups {
@@ -103,39 +103,31 @@ func variants(groups []result.Group) (all []variant) {
 	return all
 }
 
-// fewestClients is the smallest number of clients that commits ran with: the
-// one that shows what a single commit costs. ok is false without any commit.
+// fewestClients returns the smallest number of clients of any commit group. ok is false if there is none.
 func fewestClients(groups []result.Group) (n float64, ok bool) {
-	for i := range groups {
-		if groups[i].Experiment != "commit" {
-			continue
-		}
-		c, _ := result.Number(groups[i].Params["clients"])
-		if !ok || c < n {
-			n, ok = c, true
-		}
+	if all := commitGroups(groups); len(all) > 0 {
+		return clientsOf(all[0]), true
 	}
-	return n, ok
+	return 0, false
 }
 
 func newOverview(groups []result.Group) overview {
 	clients, hasCommit := fewestClients(groups)
-	timed, timedName := alikeFaults(groups)
+	timed, timedName := comparableFaults(groups)
 	o := overview{HasCommit: hasCommit, Timed: timedName}
 	for _, v := range variants(groups) {
 		k := v.baseKey
 		row := overviewRow{Setup: k.setup + v.label, Disk: k.disk, Mark: mark(k.simulated)}
 		none := cellValue{Main: "–"}
 		row.Mean, row.P50, row.P99, row.TPS, row.Outage = none, none, none, none, none
-		row.Cuts, row.Acked, row.Lost, row.LostMs, row.Promise = "–", "–", "–", "–", "–"
+		row.FaultCount, row.Acked, row.Lost, row.LostMs, row.Promise = "–", "–", "–", "–", "–"
 		var faults []*result.Group
 		worst, shown := result.Held, false
 		for _, g := range v.groups {
-			n, _ := result.Number(g.Params["clients"])
 			switch {
 			case g.IsFault():
 				faults = append(faults, g)
-			case g.Experiment == "commit" && n == clients && !shown: // the first load, as in the headline
+			case g.Experiment == "commit" && clientsOf(g) == clients && !shown: // the first load, as in the headline
 				shown = true
 				worst = result.Worse(worst, g.Verdict())
 				row.Mean, row.P50, row.P99 = figure(g, "latency_mean_ms"), figure(g, "latency_p50_ms"), figure(g, "latency_p99_ms")
@@ -177,7 +169,8 @@ func (o *overview) addCaptions(clients string) {
 		o.Table.Caption.HTML = "Commit columns: " + clients + ", medians over repetitions, with the range below. "
 	}
 	if o.HasFault {
-		o.FaultTable.Caption.Text = o.Fault + " (totals per setup; down: time from the fault until writes resumed" + timed.Text + "; promise: what it may lose)"
+		o.FaultTable.Caption.Text = o.Fault + " (totals per setup; down: time from the fault until writes resumed" + timed.Text +
+			"; promise: what it may lose)"
 		o.Table.Caption.HTML += "Fault columns: totals over a setup’s " + o.Faults + "; “lost” counts acknowledged writes only" + timed.HTML + "."
 	}
 }
@@ -192,7 +185,7 @@ func (o *overview) addTableRows(r overviewRow, withCommitTable bool) {
 		col("runs", "").number(fmt.Sprint(r.CommitRuns)),
 	}
 	faults := []field{
-		col("faults", "faults").number(r.Cuts),
+		col("faults", "faults").number(r.FaultCount),
 		col("acked", "acked\nwrites").number(r.Acked),
 		col("lost", "lost\nwrites").loss(r.Lost, r.LostClass),
 		col("lost ms", "lost, worst\nms").number(r.LostMs),
@@ -203,7 +196,7 @@ func (o *overview) addTableRows(r overviewRow, withCommitTable bool) {
 	if withCommitTable && r.CommitRuns > 0 {
 		o.CommitTable.add(slices.Concat(setup, commit)...)
 	}
-	if r.Cuts != notMeasured {
+	if r.FaultCount != notMeasured {
 		o.FaultTable.add(slices.Concat(setup, faults, verdict)...)
 	}
 
@@ -242,10 +235,9 @@ func (o *overview) nameFaults(faults []*result.Group) {
 	}
 }
 
-// alikeFaults says which groups' times may stand beside each other: all where
-// every setup met one kind of fault, else those of plain power cuts. A median over
-// a mix tells of the mix, and no two setups need have met the same one.
-func alikeFaults(groups []result.Group) (timed func(*result.Group) bool, which string) {
+// comparableFaults selects the groups whose times can be compared: all if there is one kind of fault,
+// or else plain power cuts. A median over mixed faults mostly reflects the mix.
+func comparableFaults(groups []result.Group) (timed func(*result.Group) bool, which string) {
 	plain, _ := result.FaultNoun("host-power", "")
 	kind := func(g *result.Group) string {
 		one, _ := result.FaultNoun(g.Fault(), g.Experiment)
@@ -269,15 +261,14 @@ func alikeFaults(groups []result.Group) (timed func(*result.Group) bool, which s
 // dependsOnFault stands in a total where the faults differ. The table of faults has each value.
 const dependsOnFault = "varies"
 
-// addFaults pools the fault groups of one setup on one disk, and of those that
-// are timed the times, and returns their worst verdict.
+// addFaults adds the totals of all faults and the outage of the timed ones. It returns the worst verdict.
 func (r *overviewRow) addFaults(faults []*result.Group, timed func(*result.Group) bool) string {
 	pooled := pool(faults)
 	f := newFaultRow(pooled)
-	r.Cuts, r.Acked, r.Lost, r.LostClass, r.LostMs, r.Promise = f.Cuts, f.Acked, f.Lost, f.LostClass, f.LostMs, f.Promise
+	r.FaultCount, r.Acked, r.Lost, r.LostClass, r.LostMs, r.Promise = f.FaultCount, f.Acked, f.Lost, f.LostClass, f.LostMs, f.Promise
 	r.Outage = cellValue{Main: dependsOnFault}
-	if alike := slices.DeleteFunc(slices.Clone(faults), func(g *result.Group) bool { return !timed(g) }); len(alike) > 0 {
-		r.Outage = newFaultRow(pool(alike)).Outage
+	if withoutFigures := slices.DeleteFunc(slices.Clone(faults), func(g *result.Group) bool { return !timed(g) }); len(withoutFigures) > 0 {
+		r.Outage = newFaultRow(pool(withoutFigures)).Outage
 	}
 	for _, g := range faults {
 		if g.Promise().Words() != f.Promise && len(g.Usable()) > 0 {

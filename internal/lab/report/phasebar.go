@@ -10,13 +10,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// phaseMark is a moment in the course of one fault, in ms after its beginning.
+// phaseMark is the end of one phase of a recovery, in ms after the fault began.
 type phaseMark struct {
 	name, class string
 	ms          float64
 }
 
-// phaseBar is the course of one fault on a timeline of its own.
+// phaseBar is the timeline of one fault.
 type phaseBar struct {
 	Label string
 	Track template.HTML
@@ -44,10 +44,9 @@ func namedPhase(i int, ms float64) phaseMark {
 	return m
 }
 
-// phaseBars are the faults of one cell: one, or as many as struck its load. Times
-// of one during which the lab itself stood still are not the setup's.
+// phaseBars returns a timeline for each fault of a cell, or none if the cell is unusable or the lab stalled.
 func phaseBars(c *result.Cell) []phaseBar {
-	if c.Verdict != result.Held && c.Verdict != result.Broken || c.Stalled() {
+	if judged := c.Verdict == result.Held || c.Verdict == result.Broken; !judged || c.Stalled() {
 		return nil
 	}
 	first := phaseBar{marks: firstMarks(c), never: c.Stopped()}
@@ -77,7 +76,7 @@ func phaseBars(c *result.Cell) []phaseBar {
 // firstMarks come from the metrics, which are those of the first fault.
 func firstMarks(c *result.Cell) []phaseMark {
 	var marks []phaseMark
-	if e, ok := strikeOf(c); ok && e.UntilMs > e.AtMs && c.Metrics["held_ms"] == 0 {
+	if e, ok := firstFaultEvent(c); ok && e.UntilMs > e.AtMs && c.Metrics["held_ms"] == 0 {
 		marks = append(marks, namedPhase(0, e.UntilMs))
 	}
 	late := c.LateOutage()
@@ -97,8 +96,8 @@ func firstMarks(c *result.Cell) []phaseMark {
 	return marks
 }
 
-// strikeOf is the event that is the first fault itself.
-func strikeOf(c *result.Cell) (result.Event, bool) {
+// firstFaultEvent returns the event at time 0.
+func firstFaultEvent(c *result.Cell) (result.Event, bool) {
 	for _, e := range c.Events {
 		if e.AtMs == 0 {
 			return e, true
@@ -107,7 +106,7 @@ func strikeOf(c *result.Cell) (result.Event, bool) {
 	return result.Event{}, false
 }
 
-// laterBar is the course of the nth fault in one load, from its events.
+// laterBar builds the timeline of a cell's nth fault from its events.
 func laterBar(c *result.Cell, n int) (phaseBar, bool) {
 	i := slices.IndexFunc(c.Events, func(e result.Event) bool { return e.Kind == result.EventFault && e.Fault == n })
 	if i < 0 {
@@ -176,18 +175,18 @@ func (b *phaseBar) draw(s scale, height int) {
 	b.Track = svg(out.String())
 }
 
-// courses is the figure over a group: its faults from the quickest to the slowest.
-type courses struct {
+// faultTimelines shows a group's faults, from the quickest recovery to the slowest.
+type faultTimelines struct {
 	Caption  string
 	Rows     []phaseBar
 	Axis     template.HTML
 	Extremes []string // the text form shows only the quickest and the slowest
 }
 
-// maxCourses is how many faults the figure of a group has room for.
-const maxCourses = 10
+// maxTimelines limits the timelines of one group.
+const maxTimelines = 10
 
-func newCourses(g *result.Group) (*courses, scale) {
+func newFaultTimelines(g *result.Group) (*faultTimelines, scale) {
 	var all []phaseBar
 	for _, c := range g.Cells {
 		bars := phaseBars(c)
@@ -204,12 +203,12 @@ func newCourses(g *result.Group) (*courses, scale) {
 		return nil, s
 	}
 	slices.SortStableFunc(all, func(a, b phaseBar) int { return cmp.Compare(a.end(), b.end()) })
-	f := &courses{Caption: "Timeline of each fault, from the fastest recovery to the slowest."}
-	if n := len(all); n > maxCourses {
-		f.Caption = fmt.Sprintf("Timelines of %d of the %d faults, sampled evenly from the fastest recovery to the slowest.", maxCourses, n)
+	f := &faultTimelines{Caption: "Timeline of each fault, from the fastest recovery to the slowest."}
+	if n := len(all); n > maxTimelines {
+		f.Caption = fmt.Sprintf("Timelines of %d of the %d faults, sampled evenly from the fastest recovery to the slowest.", maxTimelines, n)
 		var some []phaseBar
-		for i := range maxCourses {
-			some = append(some, all[i*(n-1)/(maxCourses-1)])
+		for i := range maxTimelines {
+			some = append(some, all[i*(n-1)/(maxTimelines-1)])
 		}
 		all = some
 	}
@@ -231,7 +230,7 @@ func newCourses(g *result.Group) (*courses, scale) {
 	return f, s
 }
 
-// end is when writes came back, after everything else where they did not.
+// end returns the time at which writes resumed, for sorting. It is huge if they did not.
 func (b *phaseBar) end() float64 {
 	if b.never {
 		return 1e18
@@ -247,23 +246,23 @@ func (b *phaseBar) end() float64 {
 	return 1e18
 }
 
-// phaseLegend are the phases in words; what a bar's stretch ends with is what it is called.
+// phaseLegend explains the phases that occur. Each is named after the event that ends it.
 func phaseLegend(groups []faultGroup) []legendEntry {
 	seen := map[string]bool{}
 	never := false
 	for _, g := range groups {
-		if g.Courses == nil {
+		if g.Timelines == nil {
 			continue
 		}
-		for _, b := range g.Courses.Rows {
+		for _, b := range g.Timelines.Rows {
 			never = never || b.never
 			for _, m := range b.marks {
 				seen[m.class] = true
 			}
 		}
 	}
-	text := map[string]string{"f0": "until the cut was complete", "f1": "until it was detected", "f2": "until the fault was over", "f3": "until a standby was promoted",
-		"f4": "until a write was acknowledged again", "f5": "until throughput recovered"}
+	text := map[string]string{"f0": "until the cut was complete", "f1": "until it was detected", "f2": "until the fault was over",
+		"f3": "until a standby was promoted", "f4": "until a write was acknowledged again", "f5": "until throughput recovered"}
 	var out []legendEntry
 	for _, p := range phaseNames() {
 		if seen[p.class] {

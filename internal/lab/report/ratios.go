@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// comparisonRow is one ratio with what may be said of it.
+// comparisonRow is one ratio and its interpretation.
 type comparisonRow struct {
 	A, B, Metric, Ratio, Interval string
 	Reading                       string
@@ -34,7 +34,7 @@ type ratioBar struct {
 	Noise    *interval // around 1; nil if unknown
 }
 
-// fewComparisons may all stand in one table.
+// fewComparisons is the largest number of ratios that are all shown in the main table.
 const fewComparisons = 10
 
 // newRatioSection returns nil if there are no ratios. If there are many, its main table
@@ -101,9 +101,7 @@ func (c comparisonRow) fields(withPublished bool) []field {
 	}
 }
 
-// maxReach bounds the axis of the ratios, from a sixth to six times: an interval
-// of two repetitions may reach a thousand times as far, and would leave nothing
-// of the others to be seen.
+// maxReach limits the ratio axis to 1/6 to 6, as a base-2 logarithm, so that one wide interval cannot flatten the others.
 const maxReach = 2.6
 
 func comparisonRows(run *result.Run) []comparisonRow {
@@ -123,7 +121,7 @@ func comparisonRows(run *result.Run) []comparisonRow {
 			ratio: c, Published: c.Published,
 			Bar: ratioBar{Interval: interval{Lo: onAxis(c.Lo, reach), Hi: onAxis(c.Hi, reach), At: onAxis(c.Ratio, reach)}},
 		}
-		noise := c.Noise // of its own disks, where it was held against that
+		noise := c.Noise // as recorded for its disks
 		if noise == 0 {
 			noise = result.NoiseOf(run.Noise, c.Experiment, c.Metric, "")
 		}
@@ -165,9 +163,9 @@ func onAxis(ratio, reach float64) float64 {
 
 func round1(v float64) float64 { return math.Round(v*10) / 10 }
 
-// reading says what a ratio shows, which may be nothing.
+// reading describes the difference that a ratio shows, or why it shows none.
 func reading(c result.Comparison, noise float64) (text string, different bool) {
-	if text, different = result.InterpretRatio(c.Ratio, c.Lo, c.Hi, noise); !different {
+	if text, different := result.InterpretRatio(c.Ratio, c.Lo, c.Hi, noise); !different {
 		return text, false
 	}
 	what := "that of B"

@@ -2,6 +2,7 @@ package report
 
 import (
 	"bufio"
+	"embed"
 	"fmt"
 	"html/template"
 	"io"
@@ -10,29 +11,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/pagestyle"
 )
 
-import _ "embed"
+//go:embed *.gohtml
+var templates embed.FS
 
-//go:embed page.gohtml
-var pageTemplate string
-
-//go:embed table.gohtml
-var tableTemplate string
-
-//go:embed headline.gohtml
-var headlineTemplate string
-
-//go:embed cell.gohtml
-var cellTemplate string
-
-// renderHTML carries out one of the templates.
+// renderHTML executes the named template. html/template escapes all text from the run.
 func renderHTML(w io.Writer, name string, data any) error {
-	t := template.New("page").Funcs(template.FuncMap{
-		"css": pagestyle.CSS, "join": strings.Join,
-	})
-	for _, text := range []string{pageTemplate, tableTemplate, headlineTemplate, cellTemplate} {
-		if _, err := t.Parse(text); err != nil {
-			return fmt.Errorf("parse the report's page: %w", err)
-		}
+	t, err := template.New("page").Funcs(template.FuncMap{"css": pagestyle.CSS, "join": strings.Join}).ParseFS(templates, "*.gohtml")
+	if err != nil {
+		return fmt.Errorf("parse the report's page: %w", err)
 	}
 	out := bufio.NewWriter(w)
 	if err := t.ExecuteTemplate(out, name, data); err != nil {

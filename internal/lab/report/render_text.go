@@ -1,7 +1,6 @@
 package report
 
 import (
-	"bufio"
 	"fmt"
 	"image/color"
 	"io"
@@ -46,15 +45,13 @@ func renderText(w io.Writer, o *outline, opt TextOptions) error {
 			return fmt.Errorf("write the report: unknown block %T", b)
 		}
 	}
-	out := bufio.NewWriter(w)
-	_, _ = out.WriteString(strings.TrimLeft(t.b.String(), "\n")) // Flush returns its error
-	if err := out.Flush(); err != nil {
+	if _, err := io.WriteString(w, strings.TrimLeft(t.b.String(), "\n")); err != nil {
 		return fmt.Errorf("write the report: %w", err)
 	}
 	return nil
 }
 
-// text is a report under construction.
+// text is the state of the text renderer.
 type text struct {
 	b     strings.Builder
 	width int
@@ -119,7 +116,7 @@ func (t *text) table(source table) {
 			break
 		}
 		excess := lipgloss.Width(out) - t.width
-		widths[col] = max(narrowest, width-max(1, excess/2)) // by halves, so that no one column pays for all
+		widths[col] = max(narrowest, width-max(1, excess/2)) // half at a time, to spread the wrapping over the columns
 		fitted = narrowed(rows, widths)
 		out = t.render(headers, fitted, isLeft)
 	}
@@ -150,11 +147,10 @@ func (t *text) render(headers []string, rows [][]string, isLeft func(col int) bo
 		}).String()
 }
 
-// narrowest is how far a column of words is broken up to make a table fit.
+// narrowest is the least width to which a column is wrapped.
 const narrowest = 9
 
-// widestLeft is the widest column of words that can still be broken up and its
-// width, -1 if none can. Figures are never broken.
+// widestLeft returns the widest left-aligned column that can still be wrapped, or -1. Figures are never wrapped.
 func widestLeft(rows [][]string, isLeft func(col int) bool) (best, width int) {
 	best, width = -1, narrowest
 	for col := range rows[0] {
@@ -228,12 +224,13 @@ func (t *text) bold(s string) string {
 	return lipgloss.NewStyle().Bold(true).Render(s)
 }
 
-// paint colours a verdict where that is allowed; its word and symbol say it anyway.
+// paint colours s like the badge, if colour is enabled.
 func (t *text) paint(b badge, s string) string {
 	if !t.color {
 		return s
 	}
-	c := map[string]color.Color{"held": lipgloss.Cyan, "broken": lipgloss.Red, "unknown": lipgloss.Yellow, "lossy": lipgloss.Magenta, "invalid": lipgloss.Yellow}[b.Class]
+	c := map[string]color.Color{"held": lipgloss.Cyan, "broken": lipgloss.Red, "unknown": lipgloss.Yellow,
+		"lossy": lipgloss.Magenta, "invalid": lipgloss.Yellow}[b.Class]
 	if c == nil {
 		return s
 	}

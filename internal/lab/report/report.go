@@ -1,6 +1,5 @@
-// Package report turns a run into something a person can decide from: one
-// self-contained HTML page, or text for a terminal. Both say the same; see
-// DESIGN.md for what they must never do.
+// Package report presents a run as one HTML page, or as text for a terminal. content.go builds
+// what a report says, and render_html.go and render_text.go only print it. See DESIGN.md.
 package report
 
 import (
@@ -9,9 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// HTML writes the run as one HTML page. It asks for nothing from anywhere, needs
-// no script, and escapes every word of the run. The error is w's, or that of a
-// run that cannot be shown.
+// HTML writes the run as one self-contained page, which has no script and makes no request.
 func HTML(w io.Writer, run *result.Run) error { return renderHTML(w, "page", newContent(run)) }
 
 // TextOptions say what the terminal can do.

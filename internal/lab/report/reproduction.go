@@ -146,12 +146,14 @@ func controlSentence(run *result.Run) string {
 		return ""
 	}
 	caught, missed := result.Selftest(run)
-	return cmp.Or(listed("The negative control %s lost NOTHING, so do not trust these verdicts", missed), listed("The negative control %s lost writes, as it must", caught))
+	return cmp.Or(listed("The negative control %s lost NOTHING, so do not trust these verdicts", missed),
+		listed("The negative control %s lost writes, as it must", caught))
 }
 
 func (p *reproduction) notes(run *result.Run, disk string, omitted int) []string {
 	has := func(is func(headlineRow) bool) bool { return slices.ContainsFunc(p.charts.Rows, is) }
-	legend := "Medians; one client; on " + disk + " unless stated. Loss: acknowledged writes missing after all faults, or the worst span. Downtime: after a power cut"
+	legend := "Medians; one client; on " + disk + " unless stated. " +
+		"Loss: acknowledged writes missing after all faults, or the worst span. Downtime: after a power cut"
 	if has(func(r headlineRow) bool { return r.timed != nil && r.timed.WaitsForOperator() }) {
 		legend += "; * plus the time until a person responds"
 	}

@@ -130,7 +130,7 @@ func TestLossesOfDifferentIntervalsAreNotAdded(t *testing.T) {
 	run.Study = "mine"
 	var got []string
 	for _, row := range newOverview(result.Groups(run.Run)).Rows {
-		if strings.HasPrefix(row.Setup, "holdfast-sqlite") && row.Cuts != "1" {
+		if strings.HasPrefix(row.Setup, "holdfast-sqlite") && row.FaultCount != "1" {
 			got = append(got, row.Setup+": "+row.Lost)
 		}
 	}

@@ -9,8 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// storageSection is what the studies of storage found: one chart for each load,
-// its disks below each other.
+// storageSection holds the results of the storage experiments, with one chart for each load.
 type storageSection struct {
 	Legend      []legendEntry
 	Charts      []breakdownChart
@@ -82,7 +81,7 @@ func newStorageSection(run *result.Run, groups []result.Group) *storageSection {
 	return s
 }
 
-// loadOf names what groups of different disks have in common.
+// loadOf describes a storage group's load, without its disk.
 func loadOf(g *result.Group) string {
 	var parts []string
 	for _, p := range []struct{ param, format string }{
@@ -175,7 +174,7 @@ func storageNotes(run *result.Run, groups []*result.Group) []string {
 		}
 		limit, capped := g.Spread("disk_iops_cap")
 		iops, have := g.Spread("disk_iops")
-		if g.Experiment == boundExperiment && capped && have && iops.Median >= 0.85*limit.Median {
+		if atCap := capped && have && iops.Median >= 0.85*limit.Median; g.Experiment == boundExperiment && atCap {
 			notes = append(notes, fmt.Sprintf("On %s, %s, the disk ran at %s of its %s provisioned IOPS, so it was the bottleneck.",
 				result.DiskLabel(g.Params), loadOf(g), result.Count(iops.Median), result.Count(limit.Median)))
 		}

@@ -10,8 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 )
 
-// fate is what became of an id, worst last: where several ids share a column of
-// the strip, the worst one shows.
+// fate combines a write's outcome with whether it survived. Worse fates have higher values.
 type fate int
 
 const (
@@ -48,12 +47,12 @@ func fateOf(r result.IDRange) fate {
 
 // fateNames are the words of the legend and of the counts, by fate.
 func fateNames() [fates]string {
-	return [fates]string{"", "acknowledged, present", "refused", "unknown, missing", "unknown, present", "ghost (refused but present)", "phantom (never sent but present)", "LOST (acknowledged, missing)"}
+	return [fates]string{"", "acknowledged, present", "refused", "unknown, missing", "unknown, present",
+		"ghost (refused but present)", "phantom (never sent but present)", "LOST (acknowledged, missing)"}
 }
 
-// idStrip draws the ids of one cell from first to last. A fate differs from the
-// others in height and place as well as in colour: what is in order is a low
-// band, what is lost is as tall as the strip.
+// idStrip draws the fate of each write in order, and returns the counts by fate. Where writes
+// share a column, the worst shows. Fates differ in height as well as in colour.
 func idStrip(ids []result.IDRange) (template.HTML, []string) {
 	if len(ids) == 0 {
 		return "", nil
@@ -80,9 +79,11 @@ func idStrip(ids []result.IDRange) (template.HTML, []string) {
 			worst[i] = max(worst[i], f)
 		}
 	}
-	shape := [fates][2]int{fateKept: {5, 4}, fateRefused: {11, 3}, fateAbsent: {10, 4}, fateRecovered: {0, 5}, fateGhost: {0, 9}, fatePhantom: {0, 9}, fateLost: {0, 14}}
+	shape := [fates][2]int{fateKept: {5, 4}, fateRefused: {11, 3}, fateAbsent: {10, 4}, fateRecovered: {0, 5},
+		fateGhost: {0, 9}, fatePhantom: {0, 9}, fateLost: {0, 14}}
 	var b strings.Builder
-	b.WriteString(`<svg class="strip" viewBox="0 0 300 14" width="100%" height="14" preserveAspectRatio="none" role="img" aria-label="fate of every id in order">`)
+	b.WriteString(`<svg class="strip" viewBox="0 0 300 14" width="100%" height="14" preserveAspectRatio="none" ` +
+		`role="img" aria-label="fate of every id in order">`)
 	for i := 0; i < columns; {
 		j := i
 		for j < columns && worst[j] == worst[i] {
@@ -122,8 +123,9 @@ func fateLegend() []legendEntry {
 }
 
 func sampleOf(f fate) result.IDRange {
-	outcome := map[fate]string{fateKept: result.OutcomeAcked, fateLost: result.OutcomeAcked, fateRecovered: result.OutcomeUnknown, fateAbsent: result.OutcomeUnknown,
-		fateGhost: result.OutcomeRefused, fateRefused: result.OutcomeRefused, fatePhantom: result.OutcomeNeverAttempted}[f]
+	outcome := map[fate]string{fateKept: result.OutcomeAcked, fateLost: result.OutcomeAcked, fateRecovered: result.OutcomeUnknown,
+		fateAbsent: result.OutcomeUnknown, fateGhost: result.OutcomeRefused, fateRefused: result.OutcomeRefused,
+		fatePhantom: result.OutcomeNeverAttempted}[f]
 	survived := f == fateKept || f == fateRecovered || f == fateGhost || f == fatePhantom
 	return result.IDRange{From: 1, To: 1, Outcome: outcome, Survived: survived}
 }

@@ -26,12 +26,9 @@ type verdict struct {
 	Title, Mark, Sentence string
 }
 
-// addVerdicts fills the sentences that the run carries, or those that it would carry.
+// addVerdicts adds a verdict for each setup, most urgent first, and their tally.
 func (c *content) addVerdicts(run *result.Run, groups []result.Group) {
-	summary := run.Summary
-	if len(summary) == 0 {
-		summary = result.Summarise(run)
-	}
+	summary := summaryOf(run)
 	whole := slices.DeleteFunc(slices.Clone(summary), func(s result.Summary) bool { return s.Experiment != "" })
 	if len(whole) == 0 {
 		whole = summary
@@ -48,7 +45,6 @@ func (c *content) addVerdicts(run *result.Run, groups []result.Group) {
 		c.Verdicts = append(c.Verdicts, verdict{badge: b, Title: title, Mark: kind,
 			Sentence: glued(upperFirst(strings.TrimPrefix(s.Sentence, title+": ")))})
 	}
-	// What needs a decision comes first.
 	order := func(b badge) int {
 		return slices.Index(badgeOrder, b.Word)
 	}
@@ -59,8 +55,7 @@ func (c *content) addVerdicts(run *result.Run, groups []result.Group) {
 	slices.SortFunc(c.Tally, func(a, b tally) int { return order(a.badge) - order(b.badge) })
 }
 
-// describeBase finds whether the summary's groups promised anything, whether any
-// of them stopped for good, and whether their disks are simulated.
+// describeBase reports whether a summary's groups have a promise, whether any stayed down, and whether they are simulated.
 func describeBase(groups []result.Group, s result.Summary) (promised, stopped bool, kind string) {
 	seen := map[bool]bool{}
 	for i := range groups {
@@ -83,7 +78,7 @@ func describeBase(groups []result.Group, s result.Summary) (promised, stopped bo
 	return promised, stopped, ""
 }
 
-// attention is a cell whose verdict a reader must know the reason of.
+// attention is a cell whose verdict needs an explanation.
 type attention struct {
 	badge
 	ID, Title, Why string
@@ -91,8 +86,7 @@ type attention struct {
 	others         int
 }
 
-// addAttention lists the cells that did not hold with their reasons, and those that
-// held with a reservation; cells of one verdict and one reason are one entry.
+// addAttention lists the cells that did not hold or have caveats. Those with the same verdict and reason share an entry.
 func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 	for _, v := range []string{result.Broken, result.Unknown, result.Invalid, result.Held} {
 		entries := map[string]*attention{}
@@ -101,10 +95,10 @@ func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 			g := &groups[i]
 			for _, cell := range g.Cells {
 				why := reasonOf(cell, g.IsFault())
-				if cell.Verdict != v || v == result.Held && why == "" {
+				if unremarkable := v == result.Held && why == ""; cell.Verdict != v || unremarkable {
 					continue
 				}
-				reason := alike(why)
+				reason := withoutFigures(why)
 				if g.IsFault() && v == result.Broken {
 					reason = groupID(g) // losses differ in their counts only
 				}
@@ -113,7 +107,8 @@ func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 					e.More = "and " + result.Count(float64(e.others)) + " more like it"
 					continue
 				}
-				e := &attention{badge: cellBadge(cell, g.IsFault()), Title: fmt.Sprintf("%s, repetition %d", groupTitle(g), cell.Repetition), Why: cmp.Or(why, "no reason was recorded")}
+				title := fmt.Sprintf("%s, repetition %d", groupTitle(g), cell.Repetition)
+				e := &attention{badge: cellBadge(cell, g.IsFault()), Title: title, Why: cmp.Or(why, "no reason was recorded")}
 				if g.Experiment != "flush" || g.Params["pattern"] != nil { // a ladder that failed as a whole is not drawn
 					e.ID = ids[cell]
 				}
@@ -127,8 +122,7 @@ func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 	}
 }
 
-// reasonOf is why a cell has its verdict. Of a fault that held the reason is that
-// nothing is lost: told is only what else a reader must know of it.
+// reasonOf returns the reason for a cell's verdict. For a fault that held, it returns only the caveats.
 func reasonOf(c *result.Cell, fault bool) string {
 	if !fault || c.Verdict != result.Held {
 		return c.Why
@@ -139,10 +133,10 @@ func reasonOf(c *result.Cell, fault bool) string {
 	return ""
 }
 
-// alike takes the figures out of a reason, so that those of one kind are one.
-func alike(why string) string {
+// withoutFigures removes the numbers from a reason, so that similar reasons compare equal.
+func withoutFigures(why string) string {
 	return strings.Map(func(r rune) rune {
-		if r >= '0' && r <= '9' || r == '.' || r == ',' {
+		if strings.ContainsRune("0123456789.,", r) {
 			return -1
 		}
 		return r
@@ -161,7 +155,7 @@ func selftestLine(run *result.Run) string {
 	return text + " Missed: " + strings.Join(missed, ", ") + ". Do not trust any verdict from this machine until you find the cause."
 }
 
-// selftestEnd is what a self-test comes to, "" for other studies.
+// selftestEnd returns the result of a self-test, or "" for other studies.
 func selftestEnd(run *result.Run) string {
 	if run.Study != result.StudySelftest {
 		return ""
@@ -171,4 +165,12 @@ func selftestEnd(run *result.Run) string {
 		return fmt.Sprintf("Self-test passed: all %d negative controls detected.", len(caught))
 	}
 	return fmt.Sprintf("Self-test FAILED: %d of %d negative controls detected.", len(caught), len(caught)+len(missed))
+}
+
+// summaryOf returns the stored sentences. An unfinished run has none, so they are generated.
+func summaryOf(run *result.Run) []result.Summary {
+	if len(run.Summary) > 0 {
+		return run.Summary
+	}
+	return result.Summarise(run)
 }

@@ -16,8 +16,7 @@ const nbsp = "\u00a0"
 
 func glued(s string) string { return glue.ReplaceAllString(s, "$1"+nbsp+"$2") }
 
-// wrap breaks a text into lines of at most width columns, between words where
-// there are any and not between a figure and its unit. It returns at least one line.
+// wrap breaks s into one or more lines of at most width columns. It keeps a figure with its unit.
 func wrap(s string, width int) []string { return wrapAt(s, max(width, 10)) }
 
 func wrapAt(s string, width int) []string {
@@ -65,7 +64,7 @@ func cutAt(word string, width int) string {
 	return word[:end]
 }
 
-// plain takes out what a terminal would act on: a run's words are not trusted.
+// plain removes control characters, because a run's text is untrusted.
 func plain(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r == '\n' || r == '\t' {
