@@ -105,8 +105,10 @@ func newStorageChart(groups []*result.Group) (c breakdownChart, ok bool) {
 	}
 	c.Title, c.Caption = loadOf(groups[0]), "Mean latency of "+subject+" in ms, "+c.Caption
 	c.Table = table{Name: "Storage-bound, " + c.Title, Class: "wide", Caption: wording{
-		Text: "Storage-bound, " + c.Title + ": latency breakdown (ms; rest: total minus the sampled parts, negative if they overshoot; " +
-			"explained: the share that diagnose accounts for; reading: sessions waiting for a page read; p95: reader latency)",
+		Text: "Storage-bound, " + c.Title + ": mean latency in ms, by wait event. " +
+			"“rest” is the total minus the other parts; sampling error can make it negative. " +
+			"“explained” is the share of the latency that “holdfast diagnose” accounted for. " +
+			"“reading” is the share of sessions waiting for a page read. “p95”, if shown, is the readers’ latency.",
 	}}
 	for _, g := range shown {
 		disk, kind := result.DiskLabel(g.Params), mark(g.Simulated)
