@@ -191,8 +191,9 @@ func (l *Ledger) fate(seen *[sources]uint8) fate {
 	return f
 }
 
-// count fills in the counts and lists, and returns when the first and the last
-// lost write were acked.
+// count compares each write's outcome with the reads of the survivors. A write is lost
+// if it was acknowledged and any read lacks its id. count fills in f, and returns
+// when the first and the last lost write were acknowledged.
 func (l *Ledger) count(f *Findings, limit int) (lossFrom, lossTo int64) {
 	lossFrom = -1
 	common := func(id uint64, ft fate) {

@@ -1,6 +1,6 @@
-// Package check holds what a setup kept against what it acknowledged: a
-// history and the ids found in its survivors go in, findings and a verdict
-// come out. It knows no SQL and no clock.
+// Package check compares the writes that a setup acknowledged with the rows that
+// survived a fault. findings.go finds the lost writes, and verdict.go judges them
+// against the setup's promise. It uses no SQL and no clock.
 package check
 
 import (
