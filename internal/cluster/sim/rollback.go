@@ -288,7 +288,7 @@ func (w *World) applyRollback(f Fault, n *node) bool {
 // rollbackFaults are mixed into every rollback schedule.
 var rollbackFaults = []string{"power-off", "power-off", "power-primary", "power-primary", "power-all", "kill-agent", "kill-agent", "kill-postgres", "isolate", "isolate-primary", "cut",
 	"freeze-host", "freeze-agent", "freeze-primary", "wipe", "switchover", "fence", "reinit", "leave", "cluster-stop", "foreign-start", "interrupt", "discard-copy", "discard-copy",
-	"bucket-down", "roll-back"}
+	"bucket-down", "roll-back", "pause"}
 
 // generateRollback makes a schedule around a rollback, and a second one that may undo it.
 func generateRollback(seed uint64) Schedule {

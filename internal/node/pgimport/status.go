@@ -10,6 +10,8 @@ import (
 	"io/fs"
 	"path/filepath"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/catalog"
@@ -208,4 +210,11 @@ func (r *Runner) raiseAlarms() {
 func (r *Runner) Active(ctx context.Context) (bool, error) {
 	st, err := r.knownState(ctx)
 	return st.Phase.Active(), err
+}
+
+// WouldResume reports whether another server, such as a restored copy, holds an import that has not
+// opened its target. c is in the database postgres.
+func WouldResume(ctx context.Context, c *pgx.Conn) (bool, error) {
+	st, err := state.Read(ctx, c)
+	return st.Phase.Active() && !st.Phase.Opened(), err
 }

@@ -12,12 +12,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -26,6 +28,8 @@ import (
 
 // previewTimeout bounds the replay from the copy's last restartpoint.
 const previewTimeout = 5 * time.Minute
+
+var errImportAtTarget = fmt.Errorf("%w: an import was in progress at that time, and would resume: choose a time before it began or after its cutover", restore.ErrInvalid)
 
 // preview runs a hot standby without an upstream on the copy, and compares it with the running
 // server. A rollback does not depend on it, so its failure is part of the result.
@@ -45,6 +49,11 @@ func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (ap
 	if err == nil {
 		defer session.Close(then)
 		p.SocketDir = c.server.SocketDir
+		var importing bool
+		importing, err = pgimport.WouldResume(ctx, then)
+		if importing {
+			return p, errImportAtTarget
+		}
 	}
 	changesErr := c.compare(ctx, then, &p.Changes)
 	if err = errors.Join(err, changesErr); err != nil {
@@ -95,7 +104,7 @@ func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *p
 		if login, err = c.server.Login(pgname.RoleAgent, database, pgsession.Superuser(c.inst.Major())); err != nil {
 			return nil, err
 		}
-		if then, err = pgx.ConnectConfig(ctx, login); err == nil {
+		if then, err = pgsession.Open(ctx, login); err == nil {
 			break
 		}
 	}

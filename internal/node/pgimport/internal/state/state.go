@@ -237,6 +237,14 @@ func OpenStore(ctx context.Context, h *connect.Member) (_ *Store, err error) {
 // Close ends the connection. State and DurableLSN keep their last values.
 func (st *Store) Close() { pgsql.Close(st.conn) }
 
+// Read returns the state of the server that c is connected to, in the database postgres.
+func Read(ctx context.Context, c *pgx.Conn) (State, error) {
+	st := &Store{conn: c}
+	st.current.Store(&State{Version: FormatVersion, Phase: PhaseNone})
+	err := st.load(ctx)
+	return st.State(), err
+}
+
 func (st *Store) load(ctx context.Context) error {
 	trusted, err := pgsql.Column[bool](ctx, st.conn, `SELECT rolsuper FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'holdfast_import'`)
 	if err != nil || len(trusted) == 0 {
