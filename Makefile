@@ -124,6 +124,7 @@ unit: ## only the tests that need neither root nor Postgres
 
 lint: lint-linux ## gofmt, vet, staticcheck and more, for Linux and macOS, and shellcheck
 	@scripts/deps lint
+	@go test ./internal/archtest -run TestIfHeadersOnlyTest
 	@scripts/lint .tools/golangci-lint-$(LINT_VERSION)
 
 lint-linux: .tools/golangci-lint-$(LINT_VERSION)
