@@ -65,7 +65,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 				s.CommitDelay = l.Replay.CommitDelay
 			}
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch
-			if why := l.WritesFail(); s.Open && why != "" {
+			if why := l.writesFail(); s.Open && why != "" {
 				s.Open, s.WritesFail = false, why
 			}
 			s.Unproven = s.Open && l.Unproven != ""

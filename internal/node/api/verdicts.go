@@ -48,8 +48,8 @@ func (s *Status) AgentLockedOut() bool {
 	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(maintainer.AlarmAgentSQL.String()) != ""
 }
 
-// WritesFail says why a primary that admits clients cannot commit, or returns "".
-func (l *Local) WritesFail() string {
+// writesFail says why a primary that admits clients cannot commit, or returns "".
+func (l *Local) writesFail() string {
 	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[maintainer.AlarmLoginsFail.String()]); why != "" {
 		return why
 	}
@@ -69,7 +69,7 @@ func (l *Local) WritesFail() string {
 // RefusesClients says why health checks, metrics and proxies must not take a primary that admits
 // clients for writable, or returns "". Status.Writes is never Yes then.
 func (l *Local) RefusesClients() string {
-	return cmp.Or(l.WritesFail(), alarm.First(l.Alarms, func(r alarm.Rule) bool { return r.Unroutes }))
+	return cmp.Or(l.writesFail(), alarm.First(l.Alarms, func(r alarm.Rule) bool { return r.Unroutes }))
 }
 
 // Writes says whether a commit would succeed.

@@ -16,7 +16,7 @@ func TestRefusedRulesStopWrites(t *testing.T) {
 		"just opened":       {Local{Open: true}, false},
 		"a standby":         {Local{Postgres: cluster.Postgres{ReloadRejected: true}}, false},
 	} {
-		if why := c.local.WritesFail(); (why != "") != c.fails {
+		if why := c.local.writesFail(); (why != "") != c.fails {
 			t.Errorf("%s: writes fail with %q", name, why)
 		}
 	}

@@ -53,7 +53,7 @@ func vouchesFor(primary Status, url string, to xlog.LSN) error {
 }
 
 func (s *Service) openStream(ctx context.Context, c *settings, h xlog.History, from, to xlog.LSN) (*archive.Stream, error) {
-	a, err := s.open(ctx, ArchiveOptions(c.Archive))
+	a, err := s.open(ctx, archiveOptions(c.Archive))
 	if err != nil {
 		return nil, err
 	}

@@ -91,7 +91,7 @@ func (t *term) mayStart(o archive.Options) func(context.Context) error {
 
 // look reports whether this member sees the cluster's archive, or its copy, at url.
 func (s *Service) look(ctx context.Context, c *settings, url string) (bool, error) {
-	for _, o := range []archive.Options{ArchiveOptions(c.Archive), {Options: c.CopyTo.Options}} {
+	for _, o := range []archive.Options{archiveOptions(c.Archive), {Options: c.CopyTo.Options}} {
 		if clusterURL(o.URL, s.Cluster) != url {
 			continue
 		}

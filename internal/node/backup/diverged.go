@@ -158,7 +158,7 @@ func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 }
 
 func (s *Service) listWAL(ctx context.Context, c config.Archive) (*archive.Archive, *archive.Index, error) {
-	a, err := archive.Open(ctx, ArchiveOptions(c), s.Cluster)
+	a, err := archive.Open(ctx, archiveOptions(c), s.Cluster)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -90,7 +90,7 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 	}
 	if req.Op == OpVerify {
 		s.removeOldScratch()
-		out.Verification, err = s.verify(ctx, ArchiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
+		out.Verification, err = s.verify(ctx, archiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
 	} else {
 		out.Backup, err = s.baseBackup(ctx, c, req, progress)
 	}
@@ -103,7 +103,7 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 	if url := clusterURL(c.URL, s.Cluster); url != req.URL {
 		return nil, nil, fmt.Errorf("%s has the archive %q, and the primary has %q", s.Self, url, req.URL)
 	}
-	a, err := s.open(ctx, ArchiveOptions(c.Archive))
+	a, err := s.open(ctx, archiveOptions(c.Archive))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -134,7 +134,7 @@ func (s *Service) baseBackup(ctx context.Context, c *settings, req Request, prog
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.runWorker(ctx, order{Archive: ArchiveOptions(c.Archive), ScratchDir: c.policy.VerifyDir, Backup: &o}, progress)
+	r, err := s.runWorker(ctx, order{Archive: archiveOptions(c.Archive), ScratchDir: c.policy.VerifyDir, Backup: &o}, progress)
 	if r.Damaged {
 		s.Suspect(s.Self)
 	}

@@ -83,7 +83,7 @@ func (s *Service) restoreInWorker(ctx context.Context, o RestoreOrder, progress 
 	if c.URL == "" {
 		return result{}, ErrNotConfigured
 	}
-	from := ArchiveOptions(c.Archive)
+	from := archiveOptions(c.Archive)
 	from.AgeIdentity = o.AgeIdentity
 	r, err := s.runWorker(ctx, order{Archive: from, Restore: &o}, progress)
 	if ctx.Err() != nil {

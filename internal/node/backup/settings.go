@@ -37,8 +37,8 @@ func newSettings(c config.Archive) *settings {
 	return s
 }
 
-// ArchiveOptions converts the archive section of node.yaml.
-func ArchiveOptions(c config.Archive) archive.Options {
+// archiveOptions converts the archive section of node.yaml.
+func archiveOptions(c config.Archive) archive.Options {
 	return archive.Options{Options: c.Options, AgeRecipients: c.AgeRecipients, AgeIdentityFile: c.AgeIdentityFile}
 }
 
@@ -92,7 +92,7 @@ func Check(ctx context.Context, c *config.Node, owner string, system uint64) err
 		}
 		return err
 	}
-	own := c.At("archive.url", check(ArchiveOptions(c.Archive)))
+	own := c.At("archive.url", check(archiveOptions(c.Archive)))
 	if p, _ := c.Archive.Policy(); c.Archive.URL != "" && (p.VerifyEvery > 0 || p.FullEvery > 0) {
 		if _, err := os.Stat(p.VerifyDir); err != nil {
 			own = errors.Join(own, c.At("archive.verify_dir", fmt.Errorf("%w: create that directory", err)))
@@ -116,7 +116,7 @@ func (e *UsedError) Error() string {
 // adopted is the system identifier of the data directory that the cluster takes over, or 0. That
 // server may continue an archive that no cluster has written to.
 func CheckUnused(ctx context.Context, c *config.Node, adopted uint64) error {
-	own := checkUnused(ctx, ArchiveOptions(c.Archive), c.Cluster, adopted)
+	own := checkUnused(ctx, archiveOptions(c.Archive), c.Cluster, adopted)
 	if errors.As(own, new(*UsedError)) {
 		return own
 	}

@@ -145,7 +145,7 @@ func retry(ctx context.Context, within time.Duration, try func() error) error {
 // archive's status before the agent ended. A synchronous standby may be promoted without the end
 // of that WAL, so the upload then stops at what the quorum was last seen to hold.
 func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status, mayFailOver bool) error {
-	a, openErr := archive.Open(ctx, ArchiveOptions(c.Archive), c.Cluster)
+	a, openErr := archive.Open(ctx, archiveOptions(c.Archive), c.Cluster)
 	report, err := wal.Inspect(c.Postgres.Data, wal.Options{Sync: true})
 	end := xlog.LSN(report.End)
 	if mayFailOver {

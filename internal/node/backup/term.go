@@ -88,14 +88,14 @@ func (t *term) archive() error {
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
 	s := t.service
-	a, err := s.open(ctx, ArchiveOptions(t.settings.Archive))
+	a, err := s.open(ctx, archiveOptions(t.settings.Archive))
 	if err != nil {
 		return err
 	}
-	if err := s.markPredecessors(ctx, ArchiveOptions(t.settings.Archive)); err != nil {
+	if err := s.markPredecessors(ctx, archiveOptions(t.settings.Archive)); err != nil {
 		return err
 	}
-	a.MayStart = t.mayStart(ArchiveOptions(t.settings.Archive))
+	a.MayStart = t.mayStart(archiveOptions(t.settings.Archive))
 	id, err := t.identity(ctx)
 	if err != nil {
 		return err

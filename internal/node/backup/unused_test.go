@@ -16,7 +16,7 @@ func TestEmptiedArchiveWithASuccessorIsInUse(t *testing.T) {
 	if err := CheckUnused(t.Context(), c, 0); err != nil {
 		t.Fatalf("an empty archive: %v", err)
 	}
-	a, err := archive.Open(t.Context(), ArchiveOptions(c.Archive), c.Cluster)
+	a, err := archive.Open(t.Context(), archiveOptions(c.Archive), c.Cluster)
 	if err == nil {
 		err = a.SetSuccessor(t.Context(), "shop-pg18")
 	}
@@ -36,7 +36,7 @@ func TestOnlyAnAdoptedServerContinuesAnArchive(t *testing.T) {
 	}{{"", 7, false}, {"", 8, true}, {"", 0, true}, {"another CA", 7, true}, {"another CA", 0, true}} {
 		written, missing := &config.Node{Cluster: "shop"}, "file://"+t.TempDir()+"/missing"
 		written.Archive.URL = "file://" + t.TempDir()
-		a, err := archive.Open(t.Context(), ArchiveOptions(written.Archive), "shop")
+		a, err := archive.Open(t.Context(), archiveOptions(written.Archive), "shop")
 		if err == nil {
 			_, err = a.Claim(t.Context(), archive.Identity{SystemID: 7, SegmentSize: 16 << 20, Owner: x.owner})
 		}

@@ -31,7 +31,7 @@ func CheckEmpty(ctx context.Context, c config.Archive, name string) (url string,
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	url = clusterURL(c.URL, name)
-	for _, o := range []archive.Options{ArchiveOptions(c), {Options: c.CopyTo.Options}} {
+	for _, o := range []archive.Options{archiveOptions(c), {Options: c.CopyTo.Options}} {
 		if _, err := os.Stat(o.Directory()); o.URL == "" || o.Directory() != "" && err != nil {
 			continue
 		}

@@ -24,8 +24,8 @@ const (
 	AdminName = "cluster administrator"
 	// Path answers GET with a cluster.Membership, and installs the pki.Renewal of a POST.
 	Path = "/certificate"
-	// Preamble is the first byte of a connection, which selects HTTP.
-	Preamble = 'h'
+	// preamble is the first byte of a connection, which selects HTTP.
+	preamble = 'h'
 )
 
 const requestTimeout = 5 * time.Second
@@ -61,7 +61,7 @@ func dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := conn.Write([]byte{Preamble}); err != nil {
+	if _, err := conn.Write([]byte{preamble}); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil

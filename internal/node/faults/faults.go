@@ -66,8 +66,8 @@ func mayHinderFailover(s api.Status, f notify.Fault) bool {
 	return f.Node != s.Primary || !slices.Contains(ofStandbysOnly, f.Kind)
 }
 
-// Explains returns the test of whether one fault can be the cause of another.
-func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
+// explainer returns the test of whether one fault can be the cause of another.
+func explainer(s api.Status) func(cause, symptom notify.Fault) bool {
 	return func(cause, symptom notify.Fault) bool {
 		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
 		needsPrimary := symptom.Kind == ArchiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
@@ -82,7 +82,7 @@ func Explains(s api.Status) func(cause, symptom notify.Fault) bool {
 }
 
 // Incidents returns the faults that last, grouped by their causes.
-func Incidents(s api.Status) []notify.Incident { return notify.Incidents(Of(s), Explains(s)) }
+func Incidents(s api.Status) []notify.Incident { return notify.Incidents(Of(s), explainer(s)) }
 
 // Of returns the faults that last, each once.
 func Of(s api.Status) (all []notify.Fault) {
@@ -174,7 +174,7 @@ type Past struct {
 
 // Observe returns what a member's notifier needs. answers are in the order of s.Members.
 func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notify.Observation {
-	o := notify.Observation{Faults: Of(s), Explains: Explains(s)}
+	o := notify.Observation{Faults: Of(s), Explains: explainer(s)}
 	o.Unhealthy = unhealthy(s, excused(o.Faults, s))
 	if !s.Known || !s.Majority() {
 		o.Silent = append(o.Silent, byMajority)

@@ -76,7 +76,7 @@ func markPlanned(s api.Status, all []notify.Fault) {
 			all[i].Text += fmt.Sprintf("; the planned %s has taken more than %s", name(s, s.Planned[late]), limit(s.Planned[late]))
 		}
 	}
-	explains := Explains(s)
+	explains := explainer(s)
 	for changed := true; changed; {
 		changed = false
 		for i, cause := range all {

@@ -132,7 +132,7 @@ func TestEarlyWarningDoesNotExplainAnUnreadyFailover(t *testing.T) {
 	for _, kind := range []string{"config-invalid", "data-directory", "cert-expiry"} {
 		for want, m := range map[bool]api.Member{false: early, true: due} {
 			m.Node, m.Role, m.Alarms = "b", api.RoleStandby, map[string]string{kind: "text"}
-			explains := Explains(api.Status{Primary: "a", Members: []api.Member{m}})
+			explains := explainer(api.Status{Primary: "a", Members: []api.Member{m}})
 			if got := explains(newFault(kind, "b", "", "text"), newFault("failover-not-ready", "a", "", "text")); got != want {
 				t.Errorf("%s: got %v, want %v", kind, got, want)
 			}

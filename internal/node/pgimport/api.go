@@ -122,6 +122,6 @@ type Status struct {
 
 // Default limits for the time without writes.
 const (
-	DefaultTimeout        = 10 * time.Second
-	DefaultOfflineTimeout = time.Hour
+	defaultTimeout        = 10 * time.Second
+	defaultOfflineTimeout = time.Hour
 )

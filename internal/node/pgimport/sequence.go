@@ -240,9 +240,9 @@ func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error 
 	if verified.token != q.Token || time.Since(verified.at) > verificationLifetime {
 		return report.Refuse("the comparison is out of date: run `holdfast import cutover` again")
 	}
-	timeout := cmp.Or(q.Timeout, DefaultTimeout)
+	timeout := cmp.Or(q.Timeout, defaultTimeout)
 	if a.session.Store.State().Offline {
-		timeout = cmp.Or(q.Timeout, DefaultOfflineTimeout)
+		timeout = cmp.Or(q.Timeout, defaultOfflineTimeout)
 	}
 	outcome, err := a.cutover.Run(ctx, a.monitor.Relay(), timeout, q.AllowSuperusers)
 	result.Reopened = outcome.Reopened

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// DrainTimeout is how long pooled transactions get to finish.
-	DrainTimeout = 2 * time.Second
+	// drainTimeout is how long pooled transactions get to finish.
+	drainTimeout = 2 * time.Second
 	// silentAfter is when a drain stops waiting for a proxy that says nothing.
 	silentAfter = time.Second
 	// drainLease ends a drain whose command is stuck.
@@ -180,7 +180,7 @@ func (h *Hub) record(e *entry, r api.ProxyReport) {
 	wake(h.reported)
 }
 
-// Drain makes the proxies hold new connections, and waits up to DrainTimeout until their poolers have
+// Drain makes the proxies hold new connections, and waits up to drainTimeout until their poolers have
 // closed all server connections. It describes each proxy that has not confirmed this. Unless it
 // returns an error, the caller must call end once the primary has stopped or is to go on.
 func (h *Hub) Drain(ctx context.Context) (end func(), unfinished []string, err error) {
@@ -205,7 +205,7 @@ func (h *Hub) Drain(ctx context.Context) (end func(), unfinished []string, err e
 
 	for began := time.Now(); ; {
 		unfinished, waiting := h.undrained()
-		if !waiting || time.Since(began) > DrainTimeout+h.Patience {
+		if !waiting || time.Since(began) > drainTimeout+h.Patience {
 			return end, unfinished, nil
 		}
 		select {
@@ -229,7 +229,7 @@ func (h *Hub) undrained() (unfinished []string, waiting bool) {
 		case e.conns == 0 || silence > silentAfter+h.Patience:
 			unfinished = append(unfinished, fmt.Sprintf("proxy %s has not answered for %s", e.Label(), silence.Round(100*time.Millisecond)))
 		default:
-			unfinished, waiting = append(unfinished, fmt.Sprintf("proxy %s still has transactions open after %s", e.Label(), DrainTimeout+h.Patience)), true
+			unfinished, waiting = append(unfinished, fmt.Sprintf("proxy %s still has transactions open after %s", e.Label(), drainTimeout+h.Patience)), true
 		}
 	}
 	slices.Sort(unfinished)

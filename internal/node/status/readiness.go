@@ -70,7 +70,7 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 		text = notReadyPrefix + obstacle
 	}
 	board.Set(AlarmFailoverNotReady, text)
-	board.Set(AlarmLinkBlocked, s.LinkFaults())
+	board.Set(alarmLinkBlocked, s.LinkFaults())
 }
 
 // contradicted returns the members whose answers do not confirm their last heartbeats. A heartbeat
@@ -112,5 +112,5 @@ func hasStandbys(r cluster.ClusterState) bool {
 	return false
 }
 
-// AlarmLinkBlocked is raised on a member that cannot connect to another one that is running.
-var AlarmLinkBlocked = alarm.Define("link-blocked")
+// alarmLinkBlocked is raised on a member that cannot connect to another one that is running.
+var alarmLinkBlocked = alarm.Define("link-blocked")

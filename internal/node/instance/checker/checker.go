@@ -40,8 +40,8 @@ var (
 // AlarmConfigInvalid is raised on a member whose agent or Postgres would not start again.
 var AlarmConfigInvalid = alarm.Define("config-invalid")
 
-// AlarmReplayStalled is raised on a standby whose promotion would wait too long for replay.
-var AlarmReplayStalled = alarm.Define("replay-stalled")
+// alarmReplayStalled is raised on a standby whose promotion would wait too long for replay.
+var alarmReplayStalled = alarm.Define("replay-stalled")
 
 const (
 	checkInterval = time.Second
@@ -199,7 +199,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if ctx.Err() == nil {
 		ck.Alarms.Set(AlarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
 		ck.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.Status.Shortage().Text, files.Text, unportable))
-		ck.Alarms.Set(AlarmReplayStalled, r.replay)
+		ck.Alarms.Set(alarmReplayStalled, r.replay)
 		ck.Alarms.Set(alarmLimitsInherited, inherited)
 		ck.checkReplacedPages()
 	}

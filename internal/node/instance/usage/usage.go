@@ -19,10 +19,10 @@ var (
 	alarmConnections = alarm.Define("connections")
 	alarmTransaction = alarm.Define("long-transaction")
 	alarmVacuum      = alarm.Define("vacuum-behind")
-	// AlarmNoConnections is raised while only superusers can log in, or no application can that may write.
-	AlarmNoConnections = alarm.Define("connections-full")
-	// AlarmUnwritable is raised on a primary where every application database is read-only or closed.
-	AlarmUnwritable = alarm.Define("databases-read-only")
+	// alarmNoConnections is raised while only superusers can log in, or no application can that may write.
+	alarmNoConnections = alarm.Define("connections-full")
+	// alarmUnwritable is raised on a primary where every application database is read-only or closed.
+	alarmUnwritable = alarm.Define("databases-read-only")
 )
 
 const (
@@ -116,8 +116,8 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err er
 	}
 	w.refusing = full+unwritable != ""
 	w.Alarms.Set(alarmConnections, text)
-	w.Alarms.Set(AlarmNoConnections, full)
-	w.Alarms.Set(AlarmUnwritable, unwritable)
+	w.Alarms.Set(alarmNoConnections, full)
+	w.Alarms.Set(alarmUnwritable, unwritable)
 	if !primary { // a standby keeps no statistics on dead rows
 		names = nil
 	}
@@ -140,7 +140,7 @@ func describeTransactions(ages []float64, oldest string, limit time.Duration) st
 func (w *Watch) Stopped() {
 	w.crowded, w.ownLimitNear = false, false
 	w.Alarms.Set(alarmConnections, "")
-	w.Alarms.Set(AlarmNoConnections, "")
+	w.Alarms.Set(alarmNoConnections, "")
 	w.Alarms.Set(alarmTransaction, "")
 }
 

@@ -20,8 +20,8 @@ func (f *Flow) Feedback(applied wal.LSN) (flushed wal.LSN) {
 	return f.Durable
 }
 
-// Admits reports whether a transaction whose commit record starts at commit may pass.
-func (f *Flow) Admits(commit wal.LSN) bool { return !f.limited || commit < f.limit }
+// admits reports whether a transaction whose commit record starts at commit may pass.
+func (f *Flow) admits(commit wal.LSN) bool { return !f.limited || commit < f.limit }
 
 // Limit holds back the transactions that commit at or after lsn.
 func (f *Flow) Limit(lsn wal.LSN) { f.limited, f.limit = true, lsn }

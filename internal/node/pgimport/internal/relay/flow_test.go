@@ -49,7 +49,7 @@ func (s *simulation) step(rng *rand.Rand, forced bool) {
 	case n < 18 && s.next == 0:
 		s.startOver = !s.skipCheck && !Resumable(s.confirmed, durable)
 		s.next = max(origin, s.confirmed)
-	case n < 18 && s.next < s.end && s.flow.Admits(s.next):
+	case n < 18 && s.next < s.end && s.flow.admits(s.next):
 		s.wal = append(s.wal, record{row: s.next})
 		s.next++
 	case n >= 18 && n < 25 && s.next != 0:

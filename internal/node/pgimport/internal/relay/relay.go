@@ -178,7 +178,7 @@ func (r *Relay) feedback(applied wal.LSN) (flushed wal.LSN) {
 func (r *Relay) admit(commit wal.LSN) (ok bool, limit wal.LSN, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if ok = r.flow.Admits(commit); ok {
+	if ok = r.flow.admits(commit); ok {
 		r.forwarded = max(r.forwarded, commit)
 	}
 	return ok, r.flow.limit, r.changed
