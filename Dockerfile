@@ -12,7 +12,7 @@ COPY packaging packaging
 ARG TARGETARCH
 # Some versions of Buildah, such as 1.33, replace this with their own platform below unless it is declared here.
 ARG TARGETPLATFORM
-ARG VERSION=dev
+ARG VERSION=
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /holdfast ./cmd/holdfast
 
 # `--target proxy`: holdfast without PostgreSQL, for `holdfast proxy`.

@@ -2,7 +2,7 @@
 SHELL       := /bin/bash
 .DEFAULT_GOAL := help
 
-VERSION     := $(shell git describe --always --dirty --tags 2>/dev/null || echo dev)
+VERSION     := $(shell scripts/version)
 BIN         := bin/holdfast
 LINT_VERSION := v2.15.0
 NFPM_VERSION := v2.48.0

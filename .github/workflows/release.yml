@@ -43,6 +43,8 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
         with: {go-version: "1.26", check-latest: true} # the newest patch release
+      - name: Check that the tag names this version
+        run: test "$GITHUB_REF_NAME" = "v$(scripts/version)"
       - uses: azure/setup-helm@v4
       - name: Install the image tools
         run: sudo apt-get update && sudo apt-get install -y buildah skopeo qemu-user-static

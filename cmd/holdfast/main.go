@@ -9,20 +9,21 @@ import (
 	"syscall"
 
 	"github.com/holdfast-db/holdfast/internal/cli"
+	"github.com/holdfast-db/holdfast/packaging"
 )
 
 // version is set by the linker.
 var version string
 
-// buildVersion falls back to the module version, which `go install` records.
+// buildVersion marks a build without make, whose commit may be later than the release.
 func buildVersion() string {
 	if version != "" {
 		return version
 	}
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" && info.Main.Version != "(devel)" {
-		return info.Main.Version
+	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version == "v"+packaging.Version() { // from `go install`
+		return packaging.Version()
 	}
-	return "dev"
+	return packaging.Version() + "+dev"
 }
 
 func main() {
