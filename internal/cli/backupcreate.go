@@ -91,7 +91,7 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 	f.flags(cmd)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.Flags().BoolVar(&incremental, "incremental", false, "store only what has changed since the last backup")
-	cmd.Flags().BoolVar(&newArchive, "new-archive", false, "start over if the archive is lost and its place is empty")
+	cmd.Flags().BoolVar(&newArchive, "new-archive", false, "start a new archive if the old one is lost and its bucket or directory is empty")
 	return cmd
 }
 
