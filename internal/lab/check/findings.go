@@ -90,7 +90,7 @@ type Findings struct {
 
 	// LostMs is from the ack of the last write before which nothing acked is
 	// missing (the first intent, if there is none) to the ack of the last lost
-	// one. Of acks in one microsecond those that survived count as later.
+	// one. If two writes were acknowledged in the same microsecond, the surviving one counts as later.
 	LostMs float64
 
 	// Incomplete: an intent may have been lost on its way, so that a phantom

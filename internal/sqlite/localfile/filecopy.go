@@ -195,6 +195,7 @@ func (c *FileCopy) update(next statedir.State, change func() error) error {
 	return c.Dir.Save(next)
 }
 
+// Restore overwrites a standby's file with the state at p. Nothing else replaces a database's contents.
 func (c *FileCopy) Restore(ctx context.Context, database string, p replica.Point) error {
 	c.markUnready()
 	c.Dir.RemoveStaging()

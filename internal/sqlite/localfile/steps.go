@@ -213,7 +213,7 @@ func (c *change) continueAsStandby(ctx context.Context) error {
 	return nil
 }
 
-// discard lets the next restore overwrite the file.
+// discard deletes nothing. It records that FileCopy.Restore may overwrite the file.
 func (d *File) discard() error {
 	next := statedir.State{Role: replica.RoleStandby, Source: statedir.Source(d.Bucket), Database: d.Dir.Database, Position: d.Dir.Position, Updating: true}
 	if err := d.Dir.Save(next); err != nil {

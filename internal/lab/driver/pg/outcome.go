@@ -28,8 +28,8 @@ const (
 	codeNoState       = "no-sqlstate"
 )
 
-// judge applies rule 1 of the rules of evidence to one autocommit INSERT that
-// was sent, at least in part. In doubt the outcome is unknown.
+// judge classifies one autocommit INSERT that was sent, at least in part. In doubt the outcome
+// is unknown. See "Write outcomes" in docs/internals/lab-method.md.
 //
 // The commit of such an INSERT happens on Sync, after CommandComplete. So:
 //

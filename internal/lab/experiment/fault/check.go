@@ -134,8 +134,8 @@ func (t *trial) saveSurvivors() error {
 	return err
 }
 
-// judge builds the cell. The verdict comes from the saved history and survivors alone:
-// experiment.Judge reads both files, and package check compares them.
+// judge builds the cell. experiment.JudgeCell reads the saved history and survivors, and package
+// check compares them. A promise that held counts as unknown if no fault took effect.
 func (t *trial) judge() (*result.Cell, error) {
 	cell := t.unjudgedCell()
 	if err := experiment.JudgeCell(t.env.Dir, cell, t.load.Beside()); err != nil {
