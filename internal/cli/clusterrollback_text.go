@@ -47,7 +47,7 @@ func (p rollbackPlan) print(w io.Writer) {
 	}
 	fmt.Fprintln(w, "\nA rollback gives up every later commit in all databases, until it stops writes. The archive keeps them.")
 	printChanges(w, p.Changes)
-	fmt.Fprintln(w, "  - Sequences go back too, and give out values again.")
+	fmt.Fprintln(w, "  - Grants and sequences go back too. The sequences then give out values again.")
 	for _, text := range p.Notes {
 		fmt.Fprintln(w, "Note:", text)
 	}
@@ -66,9 +66,11 @@ func printChanges(w io.Writer, c api.Changes) {
 		{"Roles that are removed: %s.", c.RolesRemoved},
 		{"Roles that return: %s.", c.RolesRestored},
 		{"Roles that get their earlier password: %s.", c.PasswordsReverted},
+		{"Roles that get their earlier attributes or memberships, such as LOGIN or SUPERUSER: %s.", c.RightsReverted},
 		{"Unlogged tables that lose their rows for good, because no backup holds them: %s.", c.UnloggedTables},
 		{"Logical slots that are dropped: %s. Their consumers keep the changes that are given up, and need a new copy.", c.LogicalSlots},
 		{"Subscriptions that go on without the changes that are given up: %s. Copy their tables again.", c.Subscriptions},
+		{"Subscriptions that are removed: %s. Drop their slots on the publisher, or those will fill its disk.", c.SubscriptionsRemoved},
 	} {
 		if len(line.names) > 0 {
 			fmt.Fprintf(w, "  - "+line.format+"\n", admin.ListTables(line.names))

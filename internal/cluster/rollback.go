@@ -91,8 +91,9 @@ func (m *machine) hasGivenUpWAL() bool {
 	return m.cluster.GaveUp(m.pg.History, m.pg.End) && !m.is(ElectsGivenUp)
 }
 
-// awaitsRestoredPrimary reports whether the primary may still be swapping its data directory.
+// awaitsRestoredPrimary reports whether the primary may still be swapping its data directory. A
+// failover would be safe, but is not needed yet.
 func (m *machine) awaitsRestoredPrimary() bool {
 	b := m.cluster.Rollback
-	return b.Phase == RollbackStarting && m.cluster.Epoch == b.Epoch+1 && m.now-m.rollbackAt < m.cfg.Timing.announced()
+	return b.Phase == RollbackStarting && m.cluster.Epoch == b.Epoch+1 && m.now-m.rollbackAt < m.cfg.Timing.Handover
 }

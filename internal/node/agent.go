@@ -81,7 +81,8 @@ func Run(ctx context.Context, o process.Options) error {
 		if c, ok := errors.AsType[*upgrade.ReleaseChange](err); ok {
 			err = upgrade.SwitchRelease(ctx, &o, *c)
 		}
-		if errors.Is(err, rollback.ErrElected) {
+		o.AllRestart = errors.Is(err, rollback.ErrElected)
+		if o.AllRestart {
 			err = rollback.Install(ctx, o)
 		}
 		switch {

@@ -84,7 +84,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 		extra := a.store.ExtraTime()
 		return quorum.Open(quorum.Options{
 			Dir: a.VoterDir(), ID: voter, Fresh: fresh, Founders: founders, Address: a.Member.Address, AddressOf: a.members.VoterAddress, Listener: mux.Listen(transport.Raft),
-			Dial: a.dialRaft, IsMember: a.IsMember, IsAt: a.IsAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.Log,
+			Dial: a.dialRaft, IsMember: a.IsMember, IsAt: a.IsAt, TLS: conf, Timers: timers.Extend(extra), Eager: extra > 0 || a.Options.AllRestart, Flush: flush, Reserve: quorum.DefaultReserve, Log: a.Log,
 		})
 	}
 	return nil

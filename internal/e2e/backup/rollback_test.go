@@ -119,15 +119,18 @@ func TestRollbackAndUndo(t *testing.T) {
 	c := newOrders(t, clustertest.Options{})
 	c.fillOrders()
 	primary, standby := c.Primary(), c.Standbys()[0]
-	primary.Exec("postgres", "CREATE ROLE leaver", "CREATE UNLOGGED TABLE public.cache AS SELECT 1")
+	primary.Exec("postgres", "CREATE ROLE leaver", "CREATE ROLE locked LOGIN", "CREATE ROLE demoted IN ROLE pg_monitor", "CREATE UNLOGGED TABLE public.cache AS SELECT 1")
 	target := c.deleteOrders()
 	primary.Exec("postgres", "CREATE ROLE joiner", "DROP ROLE leaver", "ALTER ROLE app PASSWORD 'later'", "ALTER SYSTEM SET work_mem = '7MB'")
+	primary.Exec("postgres", "ALTER ROLE locked NOLOGIN", "REVOKE pg_monitor FROM demoted",
+		"CREATE SUBSCRIPTION feed CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)")
 	afterDelete := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 	primary.MustRun("config", "set", "random_page_cost=1.5")
 
 	plan := c.rollBack(standby, target, "--dry-run")
-	changes := fmt.Sprint(plan.Changes.RolesRemoved, plan.Changes.RolesRestored, plan.Changes.PasswordsReverted, plan.Changes.UnloggedTables, len(plan.Copies), plan.Warnings)
-	if want := "[joiner] [leaver] [app] [postgres.public.cache] 3 []"; changes != want {
+	changes := fmt.Sprint(plan.Changes.RolesRemoved, plan.Changes.RolesRestored, plan.Changes.PasswordsReverted, plan.Changes.RightsReverted,
+		plan.Changes.SubscriptionsRemoved, plan.Changes.UnloggedTables, len(plan.Copies), plan.Warnings)
+	if want := "[joiner] [leaver] [app] [demoted locked] [feed] [postgres.public.cache] 3 []"; changes != want {
 		t.Errorf("the dry run shows %s, want %s", changes, want)
 	}
 	if got := c.psql("port=5432 user=holdfast dbname=postgres host="+plan.SocketDir, "SELECT pg_is_in_recovery(), ("+countOrders+")"); got != "t|100" {

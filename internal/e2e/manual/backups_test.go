@@ -27,17 +27,17 @@ func TestBackupsPage(t *testing.T) {
 	a.awaitNoAlarm(page.Span("archive-"), page.Span("backup-"))
 	s.shows(a.run(page.Span("holdfast status")), "Archive: s3://backups/pg/orders…")
 
-	a.primary().sql("app", "SET ROLE app; CREATE TABLE invoices AS SELECT generate_series(1, 42) AS id; "+
-		"ALTER TABLE invoices ADD PRIMARY KEY (id); CREATE TABLE invoice_lines (invoice int REFERENCES invoices)")
+	a.primary().sql("app", "SET ROLE app; CREATE TABLE invoices (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE early PARTITION OF invoices DEFAULT; "+
+		"INSERT INTO invoices SELECT generate_series(1, 42); CREATE TABLE invoice_lines (invoice int REFERENCES invoices)")
 	id := newestBackup(s, a.run(page.Block("holdfast backup list").Text))
 	before := strings.TrimSpace(a.run("sleep 1; date '+%F %T'; sleep 1"))
 	s.replace("10 minutes ago", before, "2026-03-01 14:30", before, "20260301T020000", id, "pin ID", "pin "+id)
 	a.primary().sql("app", "DROP TABLE invoices CASCADE")
 
 	const production = "PRODUCTION_DSN='host=/run/holdfast/orders user=holdfast dbname=app'\n"
-	a.primary().run(production + page.Block("holdfast branch create").Text)
+	a.primary().run(production + page.Block("holdfast branch create").Text + "\n" + page.Span("holdfast branch drop rescue"))
 	s.shows(a.primary().sql("app", countInvoices), "42")
-	s.shows(a.primary().sql("app", "SELECT conname FROM pg_constraint WHERE confrelid <> 0"), "invoice_lines_invoice_fkey")
+	s.shows(a.primary().sql("app", "SELECT conname FROM pg_constraint WHERE confrelid <> 0 AND conparentid = 0"), "invoice_lines_invoice_fkey")
 
 	restoreElsewhere(s, page)
 	verify := page.Block("holdfast backup verify")

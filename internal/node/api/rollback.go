@@ -87,14 +87,16 @@ type Preview struct {
 
 // Changes is what a rollback changes apart from tables.
 type Changes struct {
-	RolesRemoved      []string `json:"roles_removed,omitempty"`
-	RolesRestored     []string `json:"roles_restored,omitempty"`
-	PasswordsReverted []string `json:"passwords_reverted,omitempty"`
-	DatabasesRemoved  []string `json:"databases_removed,omitempty"`
-	DatabasesRestored []string `json:"databases_restored,omitempty"`
-	UnloggedTables    []string `json:"unlogged_tables_emptied,omitempty"`
-	LogicalSlots      []string `json:"logical_slots_dropped,omitempty"`
-	Subscriptions     []string `json:"subscriptions,omitempty"` // of the copy
+	RolesRemoved         []string `json:"roles_removed,omitempty"`
+	RolesRestored        []string `json:"roles_restored,omitempty"`
+	PasswordsReverted    []string `json:"passwords_reverted,omitempty"`
+	RightsReverted       []string `json:"rights_reverted,omitempty"` // roles with other attributes or memberships
+	DatabasesRemoved     []string `json:"databases_removed,omitempty"`
+	DatabasesRestored    []string `json:"databases_restored,omitempty"`
+	UnloggedTables       []string `json:"unlogged_tables_emptied,omitempty"`
+	LogicalSlots         []string `json:"logical_slots_dropped,omitempty"`
+	Subscriptions        []string `json:"subscriptions,omitempty"` // of the copy
+	SubscriptionsRemoved []string `json:"subscriptions_removed,omitempty"`
 }
 
 // Rollback is the running or the last rollback in a Status.

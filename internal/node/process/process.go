@@ -49,6 +49,9 @@ type Options struct {
 	Notify  func(state string) // tells the service manager: READY=1, WATCHDOG=1, STATUS=…; may be nil
 
 	Platform orchestrator.Platform // nil on a plain host
+
+	// AllRestart means that the other agents restart now too, so no Raft leader is worth waiting for.
+	AllRestart bool
 }
 
 // Process is what all parts of one run of the agent share. Its fields are set before they start.

@@ -123,6 +123,9 @@ func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *p
 	return then, nil
 }
 
+const rightsSQL = `SELECT rolname::text, (rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication, rolbypassrls, rolconnlimit,
+	extract(epoch FROM rolvaliduntil), ARRAY(SELECT (to_jsonb(m) - 'oid' - 'grantor')::text FROM pg_auth_members m WHERE member = r.oid ORDER BY 1))::text FROM pg_authid r`
+
 // compare fills out as far as it can. then is nil if the copy has no server.
 func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Changes) error {
 	now, err := c.inst.Connect(ctx)
@@ -147,10 +150,17 @@ func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Chang
 	if out.RolesRemoved, out.RolesRestored, out.PasswordsReverted, err = difference(ctx, now, then, rolesSQL); err != nil {
 		return fmt.Errorf("compare the roles: %w", err)
 	}
+	if _, _, out.RightsReverted, err = difference(ctx, now, then, rightsSQL); err != nil {
+		return fmt.Errorf("compare the roles' rights: %w", err)
+	}
 	if out.DatabasesRemoved, out.DatabasesRestored, _, err = difference(ctx, now, then, "SELECT datname::text, '' FROM pg_database"); err != nil {
 		return fmt.Errorf("compare the databases: %w", err)
 	}
-	subscriptions, err := valuesByName(ctx, then, "SELECT subname::text, '' FROM pg_subscription")
+	const subscriptionsSQL = "SELECT subname::text, '' FROM pg_subscription"
+	if out.SubscriptionsRemoved, _, _, err = difference(ctx, now, then, subscriptionsSQL); err != nil {
+		return fmt.Errorf("compare the subscriptions: %w", err)
+	}
+	subscriptions, err := valuesByName(ctx, then, subscriptionsSQL)
 	out.Subscriptions = slices.Sorted(maps.Keys(subscriptions))
 	return err
 }

@@ -84,7 +84,7 @@ func (ls *logicalSlots) report(lost, stale, unsynced []string) {
 		}
 		ls.Alarms.Set(kind, text)
 	}
-	set(alarmSlotMissing, lost, "logical slots were lost when the primary changed", "recreate them and resynchronize their consumers")
+	set(alarmSlotMissing, lost, "logical slots were lost in a change of the primary or a rollback", "recreate them and resynchronize their consumers")
 	set(alarmSlotStale, stale, "logical slots on this former primary retain WAL and hold back catalog vacuum", "drop them here with pg_drop_replication_slot")
 	set(alarmSlotUnsynced, unsynced, "a failover to this standby would lose logical slots", "they need a running consumer, and wal_level = logical and hot_standby_feedback = on here")
 }
