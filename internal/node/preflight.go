@@ -97,7 +97,8 @@ func CheckArchives(ctx context.Context, c *config.Node) error {
 	}
 	control, noData := wal.ReadControl(c.Postgres.Data)
 	if noData != nil && bootstrap.FirstNode(c) == c.Node {
-		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive))
+		bin, _ := pgversion.BinDir(ctx, c) // the other checks report that
+		err = c.At("from_archive", backup.CheckSource(ctx, c.FromArchive, bin, c.Postgres.User))
 	}
 	if f, _ := pgversion.Load(c); f.Release.System != "" { // the data directory may still be the old one
 		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
+	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
@@ -163,8 +164,8 @@ func (s *Service) restorePastDamage(ctx context.Context, a *archive.Archive, o r
 	}
 }
 
-// CheckSource checks that from_archive names an archive with a backup.
-func CheckSource(ctx context.Context, c config.FromArchive) error {
+// CheckSource checks that from_archive names an archive with a backup that the programs in binDir can restore.
+func CheckSource(ctx context.Context, c config.FromArchive, binDir, osUser string) error {
 	o, _, err := SourceOptions(c)
 	if err != nil || o.URL == "" {
 		return err
@@ -180,5 +181,10 @@ func CheckSource(ctx context.Context, c config.FromArchive) error {
 	if err == nil && len(catalog.Ranges()) == 0 {
 		err = fmt.Errorf("%w in %s", archive.ErrNoBackup, a.URL())
 	}
-	return cmp.Or(checkCurrent(ctx, a, c), err)
+	if err = cmp.Or(checkCurrent(ctx, a, c), err); err != nil {
+		return err
+	}
+	_, newest, _ := summarize(catalog)
+	_, err = localpg.Find(ctx, binDir, newest.Major(), osUser)
+	return err
 }
