@@ -61,11 +61,11 @@ func Standby(ctx context.Context, a *archive.Archive, o Options) (Result, error)
 func (j *job) stopAtRecord(ctx context.Context) error {
 	p := planner{Options: j.Options, catalog: j.catalog}
 	var start, end xlog.LSN
-	for from, span := j.stop, xlog.LSN(wal.PageSize); end == 0; span *= 16 { // a record may be longer than a segment
+	for from := j.stop; end == 0; { // a record may be longer than a segment
 		if from == j.backup.BeginLSN {
 			return archive.Corrupt(j.stream.Key(from), fmt.Errorf("no record ends before %s", j.stop))
 		}
-		from = j.stop - min(span, j.stop-j.backup.BeginLSN)
+		from = max(j.stream.Segment(from-1).Start, j.backup.BeginLSN) // after a switch, the later pages of a segment are empty
 		err := p.scan(ctx, from, j.stop, func(r xlog.Record) bool {
 			start, end = r.Start, r.End
 			return true

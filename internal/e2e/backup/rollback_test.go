@@ -161,6 +161,40 @@ func TestRollbackAndUndo(t *testing.T) {
 	c.wantBranch("10")
 }
 
+// A quiet database has its targets at the edges of a segment, after a backup or a switch.
+func TestRollbackTargets(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	c.fillOrders()
+	const afterSwitch = "SELECT '0/0'::pg_lsn + ceil((pg_switch_wal() - '0/0') / 2 ^ 24)::bigint * (1 << 24)"
+	for i, before := range []func() (target string){
+		func() string {
+			c.Primary().MustRun("backup", "create")
+			c.Primary().Exec("postgres", "SELECT pg_create_restore_point('quiet')")
+			return "--to-name=quiet"
+		},
+		func() string { return "--to-lsn=" + c.Primary().Exec("postgres", afterSwitch) },
+		func() string { return "--to-lsn=" + c.Primary().Exec("postgres", afterSwitch+" + 48") }, // inside a record
+		func() string { // one that spans segments
+			return "--to-lsn=" + c.Primary().Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', repeat('x', 40000000)) - 8")
+		},
+		func() string {
+			c.fillSegments(1)
+			return "--before-xid=" + c.Primary().Exec("postgres", "UPDATE public.orders SET id = 0 WHERE id = 1 RETURNING xmin::text")
+		},
+	} {
+		target := before()
+		t.Logf("target %d is %s", i, target)
+		c.deleteOrders()
+		if plan := c.rollBack(c.Primary(), target, "--dry-run"); len(plan.Warnings) > 0 {
+			t.Errorf("the copy for %s has warnings: %v", target, plan.Warnings)
+		}
+		c.rollBack(c.Primary(), target, "--yes")
+		c.wantOrders(100)
+		c.wantBranch("100")
+	}
+}
+
 // The former primary has every commit that is given up, and more WAL than the new history.
 func TestRollbackWithoutAMember(t *testing.T) {
 	testenv.SkipUnlessLong(t)

@@ -54,7 +54,7 @@ var parts = map[string]part{
 		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
-		{"rollback", in("e2e/backup", "RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
+		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
