@@ -30,6 +30,8 @@ const (
 	checkpointTimeout = 10 * time.Minute
 )
 
+var errNoState = errors.New("this agent has not read the cluster state: if it has just started, try again; otherwise see `holdfast status`")
+
 // Serve answers api.PathRollback.
 func (rn *Runner) Serve(ctx context.Context, q api.RollbackRequest) (out api.RollbackReply) {
 	var err error
@@ -40,6 +42,8 @@ func (rn *Runner) Serve(ctx context.Context, q api.RollbackRequest) (out api.Rol
 		out.Members, err = rn.discard(ctx)
 	case primary == rn.proc.Self:
 		err = rn.serveOnPrimary(ctx, q, &out)
+	case !rn.obs.Latest().Known:
+		err = errNoState
 	case q.Forwarded || primary == "":
 		err = errors.New("the cluster has no primary: see `holdfast status`")
 	default:
@@ -145,7 +149,7 @@ func (rn *Runner) askMember(ctx context.Context, node cluster.NodeID, q api.Roll
 func (rn *Runner) discard(ctx context.Context) ([]api.RollbackMember, error) {
 	switch v := rn.obs.Latest(); {
 	case !v.Known:
-		return nil, errors.New("this agent cannot read the cluster state: see `holdfast status`")
+		return nil, errNoState
 	case v.ClusterState.Rollback.Active():
 		return nil, errors.New(cluster.RollbackInProgress)
 	}
