@@ -15,6 +15,8 @@ type act struct {
 	shared      bool      // another action runs at the same time
 	otherClaims resources // that action's
 	choices     int       // what is left of the variant
+
+	begin func(*act) (undo func()) // the operation's run
 }
 
 // pick returns a number below n, as the variant decides.

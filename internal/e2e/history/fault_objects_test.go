@@ -67,7 +67,9 @@ func (a *act) damageArchive(part string, victims func(newestFirst []bucket.Objec
 		return
 	}
 	for _, o := range victims(matching) {
-		a.points.addDamage(newDamage(o, objects))
+		d := newDamage(o, objects)
+		a.points.addDamage(d)
+		a.giveUpPointsAt(d)
 		harm(b, o.Key)
 	}
 	a.calendar.allowTimeToNotice()

@@ -88,7 +88,7 @@ func TestGeneratedStepsReplay(t *testing.T) {
 
 func TestInvalidStepsAreRefused(t *testing.T) {
 	for _, text := range []string{
-		"nothing", "dump:nothing", "dump/lasting", "reinit/primary", "leave", "join+replace-host", "dump+switchover+reboot",
+		"nothing", "dump:nothing", "dump/lasting", "reinit/primary", "leave", "join+replace-host", "dump+switchover+reboot", "rollback+migration",
 		"dump start", "start/5", "start/6-members", "start/pg", "start/5-members join", "start/pg13 major-upgrade",
 	} {
 		_, err := parseScenario(text)

@@ -218,7 +218,12 @@ func (h *history) keepEvidence() {
 func (h *history) perform(s step) {
 	var acts []*act
 	for _, a := range s.actions {
-		acts = append(acts, &act{history: h, action: a, on: h.inRole(a.role), shared: len(s.actions) > 1, choices: a.variant})
+		next := &act{history: h, action: a, on: h.inRole(a.role), choices: a.variant, begin: a.op.run}
+		if a.op.prepare != nil {
+			next.begin = a.op.prepare(next)
+		}
+		next.shared = len(s.actions) > 1
+		acts = append(acts, next)
 	}
 	if s.actions[0].lasting && len(acts) == 1 {
 		h.awaitSilence()
@@ -267,7 +272,7 @@ func (h *history) inRole(r role) *member {
 // unnoticed so far, and a power cut cannot be repeated until the verdict has caught up.
 func (a *act) performAlone(v verdict) (tested bool) {
 	began := time.Now()
-	undo := a.op.run(a)
+	undo := a.begin(a)
 	var key string
 	if a.lasting {
 		key = a.awaitTold(began)
@@ -305,7 +310,7 @@ func (h *history) performTogether(first, second *act) {
 
 // performBeside expects no notification, because the other action may hide or end the fault.
 func (a *act) performBeside() {
-	undo := a.op.run(a)
+	undo := a.begin(a)
 	if a.lasting {
 		a.sleep(notify.Gather + notify.Interval)
 	}

@@ -27,6 +27,34 @@ type write struct {
 	sent, answered time.Time
 	route          route
 	outcome        labhistory.Outcome
+	revisions      []revision // oldest first
+}
+
+// revision is what a rollback has made of a write. Refused means that it must be absent.
+type revision struct {
+	at      time.Time // after the rollback
+	outcome labhistory.Outcome
+}
+
+// outcomeIn returns what a copy of the database from some moment within p must show of a finished write.
+func (w write) outcomeIn(p period) labhistory.Outcome {
+	outcome := w.outcome
+	switch {
+	case p.endsBefore(w.sent):
+		return labhistory.Refused
+	case outcome == labhistory.Acked && !w.answered.Before(p.from):
+		outcome = labhistory.Unknown
+	}
+	for _, r := range w.revisions {
+		switch {
+		case p.endsBefore(r.at):
+		case p.from.After(r.at):
+			outcome = r.outcome
+		case outcome != r.outcome:
+			outcome = labhistory.Unknown
+		}
+	}
+	return outcome
 }
 
 func (l *ledger) intend() (id uint64) {
@@ -85,7 +113,7 @@ func (e *events) Next(next *labhistory.Event) error {
 }
 
 // asOf returns the ledger for a copy of the database from some moment within p. The copy must have
-// what was acknowledged before p, and nothing that was sent after p.
+// what was acknowledged before p, and nothing that was sent after p or given up before it.
 func (l *ledger) asOf(p period) *events {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -93,15 +121,9 @@ func (l *ledger) asOf(p period) *events {
 	for i, w := range l.writes {
 		id, start := uint64(i+1), l.writes[0].sent
 		all = append(all, labhistory.Event{Kind: labhistory.KindIntent, ID: id, At: w.sent.Sub(start)})
-		switch {
-		case w.outcome == labhistory.Unfinished:
-			continue
-		case p.endsBefore(w.sent):
-			w.outcome = labhistory.Refused
-		case w.outcome == labhistory.Acked && !w.answered.Before(p.from):
-			w.outcome = labhistory.Unknown
+		if w.outcome != labhistory.Unfinished {
+			all = append(all, labhistory.Event{Kind: labhistory.KindOutcome, ID: id, At: w.answered.Sub(start), Outcome: w.outcomeIn(p)})
 		}
-		all = append(all, labhistory.Event{Kind: labhistory.KindOutcome, ID: id, At: w.answered.Sub(start), Outcome: w.outcome})
 	}
 	slices.SortStableFunc(all, func(a, b labhistory.Event) int { return cmp.Compare(a.At, b.At) })
 	return &all
@@ -112,22 +134,28 @@ var errBroken = errors.New("the data is wrong")
 
 // checkLedger has the lab's checker judge a copy of the database from some moment within p.
 func (h *history) checkLedger(at login, p period) error {
+	_, err := h.readLedger(at, p)
+	return err
+}
+
+// readLedger is checkLedger, and returns the writes that the copy has.
+func (h *history) readLedger(at login, p period) (ids []uint64, _ error) {
 	s, err := h.connect(at)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer s.close()
 	defer time.AfterFunc(patience/2, s.close).Stop()
 	found := map[setup.Scan][]uint64{}
 	if err := labpg.ReadLedger(h.ctx, s.Conn, ledgerTable, func(by setup.Scan, id uint64) { found[by] = append(found[by], id) }); err != nil {
-		return err
+		return nil, err
 	}
 	l, err := check.Read(h.ledger.asOf(p))
 	must(err)
 	l.Survived(check.FirstScan, slices.Values(found[setup.BySequence]))
 	l.Survived(check.FirstIndex, slices.Values(found[setup.ByIndex]))
 	if verdict, why := l.Findings(check.Options{}).Judge(check.Promise{Lose: check.LoseNothing}); verdict != check.Held {
-		return fmt.Errorf("%w: %s", errBroken, why)
+		return nil, fmt.Errorf("%w: %s", errBroken, why)
 	}
-	return nil
+	return found[setup.BySequence], nil
 }

@@ -10,7 +10,7 @@ import (
 const sourcePort = "5544"
 
 // import copies a database from a server on the client host, which is written to during the copy.
-var _ = register(operation{name: "import", kind: planned, claims: postgresVersion, run: func(a *act) func() {
+var _ = register(operation{name: "import", kind: planned, claims: postgresVersion, needsCommits: true, run: func(a *act) func() {
 	name := a.unique("shop")
 	source, stop := a.startSource(name)
 	defer stop()

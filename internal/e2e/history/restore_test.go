@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -35,13 +36,14 @@ func (h *history) restore(url string, target []string, inspect func(login) error
 	return verdict
 }
 
-const toTime, toName = "--to-time", "--to-name"
+const toTime, toName, toTimeline = "--to-time", "--to-name", "--timeline"
 
 // restorePoint is a target of a restore, which lies within a period.
 type restorePoint struct {
 	flag, value string
 	period
 	lastSegment string // has a later commit; see segmentOf
+	givenUp     uint32 // its timeline, if a rollback has given the point up
 }
 
 // restorePoints are those that the archive must still have, unless they need a damaged object.
@@ -71,6 +73,20 @@ func (r *restorePoints) addDamage(d damage) {
 	r.damages = append(r.damages, d)
 }
 
+// giveUpPointsAt precedes the damage of a tail or history file. No member can upload those of a
+// timeline that a rollback gave up.
+func (a *act) giveUpPointsAt(d damage) {
+	a.points.mu.Lock()
+	defer a.points.mu.Unlock()
+	a.points.all = slices.DeleteFunc(a.points.all, func(p restorePoint) bool {
+		needed := p.givenUp != 0 && d.isUploadedAgain() && strings.Contains(d.key, fmt.Sprintf("/%08X", p.givenUp))
+		if needed {
+			a.excuse(pointsGivenUp, d.key)
+		}
+		return needed
+	})
+}
+
 func (r *restorePoints) damaged() damages {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -97,9 +113,14 @@ func (h *history) markRestorePoint() {
 	if h.installed().release != "" {
 		return
 	}
+	h.points.add(h.newRestorePoint([]string{toTime, toName}[h.done%2]))
+}
+
+// newRestorePoint returns the present as a time or a name.
+func (h *history) newRestorePoint(flag string) restorePoint {
 	now := time.Now().Truncate(time.Microsecond)
 	p := restorePoint{flag: toTime, value: now.Format(time.RFC3339Nano), period: period{now, now}}
-	if h.done%2 == 1 {
+	if flag == toName {
 		h.await(recovery, "a named restore point", func() error {
 			p.flag, p.value = toName, fmt.Sprint("point", h.next())
 			_, err := h.query(h.primary().login(dbaRole, "postgres"), "SELECT pg_create_restore_point('"+p.value+"'), pg_logical_emit_message(true, 'test', '')")
@@ -113,7 +134,7 @@ func (h *history) markRestorePoint() {
 		p.lastSegment = segmentOf(file)
 		return err
 	})
-	h.points.add(p)
+	return p
 }
 
 // awaitArchived waits until the archive has every commit so far.

@@ -68,14 +68,18 @@ type operation struct {
 	reshape func(*shape)     // optional
 	// run is the action. It returns the undo, or nil.
 	run func(*act) (undo func())
+	// prepare takes the place of run, and returns it. It ends before either action of the step starts.
+	prepare func(*act) (run func(*act) (undo func()))
 
 	// tells lists the kinds of notification, one of which must arrive if the operation lasts.
-	tells       []string
-	mayRepeat   bool             // the manual allows duplicates of that notification
-	stopsMember bool             // two such stops at once may block commits, which the manual calls a fault
-	losesCopy   bool             // beside a second fault, that may be the only copy of a commit
-	anyRelease  bool             // it works on a cluster that runs an earlier release
-	release     released.Release // the history starts on this release
+	tells          []string
+	mayRepeat      bool             // the manual allows duplicates of that notification
+	stopsMember    bool             // two such stops at once may block commits, which the manual calls a fault
+	losesCopy      bool             // beside a second fault, that may be the only copy of a commit
+	givesUpCommits bool             // also those of the other action
+	needsCommits   bool             // its later statements, its facts or its undo rely on what it has committed
+	anyRelease     bool             // it works on a cluster that runs an earlier release
+	release        released.Release // the history starts on this release
 }
 
 var operations = map[string]*operation{}
@@ -102,6 +106,8 @@ func (op *operation) canMeet(other *operation) bool {
 	case op == other, op.claims == everything, other.claims == everything:
 		return false
 	case op.losesCopy && other.kind == fault, other.losesCopy && op.kind == fault:
+		return false
+	case op.givesUpCommits && other.needsCommits, other.givesUpCommits && op.needsCommits:
 		return false
 	case op.release != "":
 		return other.anyRelease

@@ -1,7 +1,7 @@
 package history
 
 // new-database creates a database and writes to it through the pool. Its undo may drop it.
-var _ = register(operation{name: "new-database", roles: primaryOnly, run: func(a *act) func() {
+var _ = register(operation{name: "new-database", roles: primaryOnly, needsCommits: true, run: func(a *act) func() {
 	name := a.unique("tenant")
 	drop := "DROP DATABASE IF EXISTS " + name + " WITH (FORCE)"
 	a.sql(drop, "CREATE DATABASE "+name)

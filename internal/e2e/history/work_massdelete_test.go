@@ -3,7 +3,7 @@ package history
 import "fmt"
 
 // mass-delete leaves more dead rows than the alarm vacuum-behind looks for, and vacuum shortens the table.
-var _ = register(operation{name: "mass-delete", roles: primaryOnly, run: func(a *act) func() {
+var _ = register(operation{name: "mass-delete", roles: primaryOnly, needsCommits: true, run: func(a *act) func() {
 	const kept = 1000
 	a.createTable("events", 150_000, "")
 	a.facts.forget("events")

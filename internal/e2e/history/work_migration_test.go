@@ -3,7 +3,7 @@ package history
 import "fmt"
 
 // migration creates a table and changes its schema. Its undo may drop it.
-var _ = register(operation{name: "migration", weight: 2, roles: primaryOnly, run: func(a *act) func() {
+var _ = register(operation{name: "migration", weight: 2, roles: primaryOnly, needsCommits: true, run: func(a *act) func() {
 	table := choose(a, "orders", "invoices")
 	change := choose(a,
 		[]string{"ALTER TABLE %s ALTER id TYPE bigint"},

@@ -6,7 +6,7 @@ import (
 )
 
 // prepared-transaction holds a prepared transaction, which must survive whatever happens meanwhile.
-var _ = register(operation{name: "prepared-transaction", roles: primaryOnly, run: func(a *act) func() {
+var _ = register(operation{name: "prepared-transaction", roles: primaryOnly, needsCommits: true, run: func(a *act) func() {
 	name := a.unique("transfer")
 	a.prepare(name)
 	if a.shared {
