@@ -91,7 +91,7 @@ func (j *job) finishStandby(f *feed, atBackup wal.Limits) error {
 	}
 	// That record was changed for this host, and pg_wal must have the WAL of the archive.
 	if f.lastTablespace > j.stream.Segment(xlog.LSN(control.Redo)).Start {
-		return fmt.Errorf("%w to %s: a tablespace was created just before it, at LSN %s: choose an earlier target, or one after the next checkpoint",
+		return fmt.Errorf("%w to %s: a tablespace was created just before it, at LSN %s: choose an earlier target, or one after a checkpoint in a later WAL segment",
 			ErrUnreachable, j.Target, f.lastTablespace)
 	}
 	if lost := j.catalog.LostHistory; lost != nil {
