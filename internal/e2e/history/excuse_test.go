@@ -14,6 +14,7 @@ type excuse string
 const (
 	lostWrites         excuse = "writes lost in a revert of all hosts"
 	givenUpWrites      excuse = "writes given up by a rollback"
+	laterTarget        excuse = "checkpoint between a tablespace and a rollback's target"
 	staleVerdict       excuse = "green verdict that was stale"
 	pointsGivenUp      excuse = "restore points given up"
 	refusedPoint       excuse = "restore point that needs a damaged object"

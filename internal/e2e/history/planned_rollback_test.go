@@ -26,6 +26,7 @@ const (
 // action meets the stop and the swap.
 func prepareRollback(a *act) func(*act) func() {
 	undoes, flag, dryRun := choose(a, false, true), choose(a, toTime, toName), choose(a, false, true)
+	a.leaveTablespacesBehind()
 	a.createTable(mistakeTable, rowsBefore, "")
 	target := a.newRestorePoint(flag)
 	a.sql(fmt.Sprint("DELETE FROM ", mistakeTable, " WHERE id > ", rowsCut))
@@ -43,6 +44,17 @@ func prepareRollback(a *act) func(*act) func() {
 		}
 		return nil
 	}
+}
+
+// leaveTablespacesBehind avoids a target that the command refuses: one that has no checkpoint in a
+// later WAL segment than CREATE TABLESPACE.
+func (a *act) leaveTablespacesBehind() {
+	if a.sql("SELECT count(*) FROM pg_tablespace WHERE spcname !~ '^pg_'") == "0" {
+		return
+	}
+	a.excuse(laterTarget, a.op.name)
+	a.fillSegments(1)
+	a.admin("CHECKPOINT")
 }
 
 func (a *act) undoRollback(first oldHistory) {
