@@ -119,7 +119,8 @@ func (l *PlanLog) noteRequests(self cluster.NodeID, v cluster.View, heard map[cl
 			l.entries = slices.DeleteFunc(l.entries, func(e planEntry) bool { return e.Kind == api.PlanStop && e.Node == string(n.ID) })
 		}
 		note(hb.Draining || stopped && !answers && l.heard[n.ID] != heardWorking, api.PlanStop, n.ID)
-		note(n.Fenced && !r.Upgrade.Active() && !(r.Rollback.Active() && n.ID == r.Primary.Node), api.PlanFence, n.ID)
+		stoppedForRollback := r.Rollback.Active() && n.ID == r.Primary.Node
+		note(n.Fenced && !r.Upgrade.Active() && !stoppedForRollback, api.PlanFence, n.ID)
 		note(n.Reinit, api.PlanRebuild, n.ID)
 	}
 }
