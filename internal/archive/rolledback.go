@@ -70,6 +70,17 @@ func (c *Catalog) Undoable() []Rollback {
 	})
 }
 
+// MissingEnd returns the end that a rollback has recorded for the catalog's timeline, if the WAL no
+// longer reaches it. Nobody can upload that again.
+func (c *Catalog) MissingEnd() (_ Tip, missing bool) {
+	for _, r := range slices.Backward(parseRollbacks(c.lost)) {
+		if r.Timeline == c.Timeline() && r.End > c.WAL.End {
+			return r.Tip, true
+		}
+	}
+	return Tip{}, false
+}
+
 // TimelineAt returns the timeline that leads through the cluster's state at t, or 0 if the catalog's does.
 func (c *Catalog) TimelineAt(t time.Time) xlog.Timeline {
 	for _, r := range parseRollbacks(c.lost) {

@@ -95,6 +95,14 @@ func TestRollbackWithoutItsBackupIsNotUndoable(t *testing.T) {
 	}
 }
 
+func TestGivenUpTimelineThatLacksItsEnd(t *testing.T) {
+	for end, want := range map[int]bool{20: false, 1000: true} {
+		if _, missing := rolledBackCatalog(t, []int{10}, nil, rollbackAt(1, end)).MissingEnd(); missing != want {
+			t.Errorf("a record at segment %d: missing is %t", end, missing)
+		}
+	}
+}
+
 // prunedOf returns how many segments of a timeline a plan deletes.
 func prunedOf(p PrunePlan, t xlog.Timeline) (n int) {
 	for s := range p.segments() {

@@ -26,7 +26,8 @@ type rollbackPlan struct {
 
 func newRollbackPlan(at restore.Location, members []api.RollbackMember, preview api.Preview) rollbackPlan {
 	own := members[0].Copy
-	plan := rollbackPlan{To: api.PositionOf(own.End), Backup: own.Backup, Preview: preview, Notes: at.Notes, Warnings: slices.Clone(own.Warnings)}
+	plan := rollbackPlan{To: api.PositionOf(own.End), Backup: own.Backup, Preview: preview, Notes: at.Notes}
+	plan.Warnings = slices.Compact(slices.Concat(at.Warnings, own.Warnings))
 	for _, m := range members {
 		if m.Copy != nil {
 			plan.Copies = append(plan.Copies, m.Node)

@@ -198,6 +198,9 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 	if j.newest.ID != j.backup.ID {
 		j.note("Backup %s was not used: %s.", j.newest.ID, j.newest.Doubt())
 	}
+	if end, missing := c.MissingEnd(); missing && o.Target == (Target{}) {
+		j.warn("timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
+	}
 	if why := j.backup.Suspect; why != "" {
 		j.warn("backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
 	}

@@ -21,6 +21,7 @@ type Location struct {
 	WALBytes    int64                `json:"wal_bytes"` // to replay
 	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"`
 	Notes       []string             `json:"notes,omitempty"`
+	Warnings    []string             `json:"warnings,omitempty"`
 }
 
 // Locate finds o.Target, and writes nothing.
@@ -35,7 +36,7 @@ func Locate(ctx context.Context, a *archive.Archive, o Options) (Location, error
 		return Location{}, err
 	}
 	l := Location{Backup: j.backup.ID, Follow: j.Timeline, Timeline: j.history.Timeline(), Stop: j.stop, Highest: j.stream.HighestTimeline(),
-		BackupBytes: j.backup.Size, WALBytes: int64(j.stop - j.backup.BeginLSN), Tablespaces: j.backup.Tablespaces, Notes: j.result.Notes}
+		BackupBytes: j.backup.Size, WALBytes: int64(j.stop - j.backup.BeginLSN), Tablespaces: j.backup.Tablespaces, Notes: j.result.Notes, Warnings: j.result.Warnings}
 	if l.Follow == 0 {
 		l.Follow = j.stream.LatestTimeline()
 	}

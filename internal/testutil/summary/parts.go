@@ -74,7 +74,7 @@ var parts = map[string]part{
 		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 	}},
 
 	"sqlite": {parallel: 3, guards: []guard{
