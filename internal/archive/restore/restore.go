@@ -139,7 +139,7 @@ func planJob(ctx context.Context, a *archive.Archive, o Options) (*job, error) {
 		if err == nil && j.stop > c.WAL.History.End(j.history.Timeline()) {
 			j.note("That time is on timeline %d, which a rollback has given up since.", j.history.Timeline())
 		}
-		return j, err
+		return j, addPresentRanges(ctx, a, err)
 	}
 	j, err := newJob(ctx, a, c, o)
 	doubted := err == nil && o.Backup == "" && j.backup.Doubt() != ""
@@ -151,6 +151,19 @@ func planJob(ctx context.Context, a *archive.Archive, o Options) (*job, error) {
 		return nil, err
 	}
 	return newJob(ctx, a, c, o)
+}
+
+// addPresentRanges completes the refusal of a target on an earlier timeline, which lists only that one's ranges.
+func addPresentRanges(ctx context.Context, a *archive.Archive, err error) error {
+	if !errors.Is(err, ErrUnreachable) {
+		return err
+	}
+	if c, loadErr := a.Load(ctx, 0); loadErr == nil {
+		for _, r := range c.Ranges() {
+			err = fmt.Errorf("%w\nRestorable on the present timeline: %s", err, r.Format(time.Local))
+		}
+	}
+	return err
 }
 
 // job is one restore in progress.
