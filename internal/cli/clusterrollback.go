@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 type rollbackCmd struct {
@@ -91,11 +93,13 @@ func (b rollbackCmd) run(ctx context.Context) error {
 		return err
 	}
 	last := s.Rollback
-	unfinished := last.Active() || last != nil && last.Phase == cluster.RollbackDone && !last.Reported
+	repeated := last != nil && !b.dryRun && (b.typed == "" || b.typed == last.Target)
 	switch {
-	case unfinished && !b.dryRun && (b.typed == "" || b.typed == last.Target):
+	case repeated && last.Active():
 		fmt.Fprintf(b.env.Stderr, "Continuing the rollback to %s.\n", last.To)
 		return b.follow(ctx, last.Since, nil)
+	case repeated && last.Phase == cluster.RollbackDone && !last.Reported && !b.nameWasReused(ctx, last.To):
+		return b.report(ctx, last)
 	case b.typed == "":
 		return withCode(exitUsage, errors.New("name the target with --to-time, --to-lsn, --to-name or --before-xid, or undo a rollback with --timeline"))
 	case last != nil && last.Phase == cluster.RollbackAbandoned:
@@ -117,26 +121,58 @@ func (b rollbackCmd) run(ctx context.Context) error {
 	return b.start(ctx, start, plan)
 }
 
+// repeatWindow is how long after a rollback the same command is taken for a repeat of the interrupted one.
+const repeatWindow = 15 * time.Minute
+
+// report prints the outcome of a rollback that ended while no command was following it. Long afterwards,
+// or with a relative time that now lies after it, the user may as well want another rollback.
+// Then the command neither begins one nor succeeds.
+func (b rollbackCmd) report(ctx context.Context, last *api.Rollback) error {
+	fmt.Fprintf(b.env.Stderr, "This rollback ended at %s, after its command was interrupted. Commits since then stay.\n", last.Ended.Local().Format(time.DateTime))
+	if err := b.follow(ctx, last.Since, nil); err != nil {
+		return err
+	}
+	if b.typed != "" && time.Since(last.Ended) > repeatWindow || b.target.Target.Time.After(last.Ended) {
+		return withCode(exitRefused, errors.New("that is the outcome of the earlier command, and nothing has changed now: to roll back once more, run the command again"))
+	}
+	return nil
+}
+
+// nameWasReused reports whether --to-name now means a restore point that was created after the rollback.
+func (b rollbackCmd) nameWasReused(ctx context.Context, to api.Position) bool {
+	if b.target.Target.Name == "" {
+		return false
+	}
+	q, err := b.locate(ctx)
+	end, _ := wal.ParseLSN(to.LSN) // the agent has formatted it
+	return err == nil && q.Location.Stop > end
+}
+
+// locate returns a request with the target's place in the archive.
+func (b rollbackCmd) locate(ctx context.Context) (q api.RollbackRequest, err error) {
+	q = api.RollbackRequest{Op: api.RollbackLocate, Target: b.target.Target, Timeline: b.target.Timeline, Backup: b.target.Backup}
+	if b.ageIdentityFile != "" {
+		if q.AgeIdentity, err = archive.ReadAgeIdentity(b.ageIdentityFile); err != nil {
+			return q, withCode(exitUsage, err)
+		}
+	}
+	located, err := b.Ask(ctx, q)
+	q.Location = located.Location
+	return q, err
+}
+
 const copyStays = "The copy stays for a day, or until `holdfast cluster rollback --abort`."
 
 // prepare has the members restore their copies. It returns the request that would start the rollback.
 func (b rollbackCmd) prepare(ctx context.Context, name string) (q api.RollbackRequest, plan rollbackPlan, err error) {
-	q = api.RollbackRequest{Op: api.RollbackLocate, Target: b.target.Target, Timeline: b.target.Timeline, Backup: b.target.Backup}
-	if b.ageIdentityFile != "" {
-		if q.AgeIdentity, err = archive.ReadAgeIdentity(b.ageIdentityFile); err != nil {
-			return q, plan, withCode(exitUsage, err)
-		}
-	}
-	what := describeTarget(q.Target)
-	if q.Timeline != 0 {
-		what += fmt.Sprintf(" of timeline %d", q.Timeline)
+	what := describeTarget(b.target.Target)
+	if b.target.Timeline != 0 {
+		what += fmt.Sprintf(" of timeline %d", b.target.Timeline)
 	}
 	fmt.Fprintf(b.env.Stderr, "Restoring a copy of %s to %s\n", name, what)
-	located, err := b.Ask(ctx, q)
-	if err != nil {
+	if q, err = b.locate(ctx); err != nil {
 		return q, plan, err
 	}
-	q.Location = located.Location
 	progress, done := archiveProgress(b.env)
 	members, err := b.Restore(ctx, q, progress)
 	done()
@@ -204,6 +240,9 @@ func (b rollbackCmd) follow(ctx context.Context, since uint64, changes *api.Chan
 	}
 	if err != nil {
 		return err
+	}
+	if now, err := b.Agent.Status(ctx); err == nil && now.Open { // the primary may have changed during the wait
+		s.Primary, s.Timeline = now.Primary, now.Timeline
 	}
 	if err := printResult(b.env, b.asJSON, newRollbackResult(s, changes, b.ageIdentityFile), printRollbackResult); err != nil {
 		return err

@@ -35,6 +35,10 @@ func newRollbackPlan(at restore.Location, members []api.RollbackMember, preview 
 			plan.Notes = append(plan.Notes, fmt.Sprintf("%s has no copy, and is rewound or rebuilt afterwards: %s.", m.Node, m.Error))
 		}
 	}
+	if len(preview.LockedIn) > 0 {
+		plan.Notes = append(plan.Notes, fmt.Sprintf("A transaction that was open at the target, such as a migration, has locked tables in %s. "+
+			"The rollback aborts it. To query those tables in the copy, choose a target before it began.", admin.ListTables(preview.LockedIn)))
+	}
 	if preview.Error != "" {
 		plan.Warnings = append(plan.Warnings, "the list of changes is incomplete: "+preview.Error)
 	}
@@ -70,6 +74,7 @@ func printChanges(w io.Writer, c api.Changes) {
 		{"Roles that get their earlier attributes or memberships, such as LOGIN or SUPERUSER: %s.", c.RightsReverted},
 		{"Unlogged tables that lose their rows for good, because no backup holds them: %s.", c.UnloggedTables},
 		{"Logical slots that are dropped: %s. Their consumers keep the changes that are given up, and need a new copy.", c.LogicalSlots},
+		{"Physical slots that are dropped: %s. Create them again, and give their standbys or backup tools a new base backup.", c.PhysicalSlots},
 		{"Subscriptions that go on without the changes that are given up: %s. Copy their tables again.", c.Subscriptions},
 		{"Subscriptions that are removed: %s. Drop their slots on the publisher, or those will fill its disk.", c.SubscriptionsRemoved},
 	} {

@@ -42,6 +42,7 @@ type Rollback struct {
 	// These are set once the copies are elected.
 	GivenUp  Point `json:"GivenUp,omitzero"`   // the archive has this history
 	Reported bool  `json:"Reported,omitempty"` // the command has printed the outcome
+	Ended    int64 `json:"Ended,omitempty"`    // when writes opened, in seconds since 1970
 }
 
 // Active reports whether the rollback has begun and not ended.

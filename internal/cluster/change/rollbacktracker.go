@@ -87,7 +87,7 @@ func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (ste
 		}
 		steps = append(steps, t.advanceStopping(r, f)...)
 	case b.Phase == cluster.RollbackStarting && f.Open && f.Self == r.Primary.Node:
-		b.Phase = cluster.RollbackDone
+		b.Phase, b.Ended = cluster.RollbackDone, f.Now.Unix()
 	}
 	return steps
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -122,15 +123,15 @@ func TestRollbackAndUndo(t *testing.T) {
 	primary.Exec("postgres", "CREATE ROLE leaver", "CREATE ROLE locked LOGIN", "CREATE ROLE demoted IN ROLE pg_monitor", "CREATE UNLOGGED TABLE public.cache AS SELECT 1")
 	target := c.deleteOrders()
 	primary.Exec("postgres", "CREATE ROLE joiner", "DROP ROLE leaver", "ALTER ROLE app PASSWORD 'later'", "ALTER SYSTEM SET work_mem = '7MB'")
-	primary.Exec("postgres", "ALTER ROLE locked NOLOGIN", "REVOKE pg_monitor FROM demoted",
+	primary.Exec("postgres", "SELECT pg_create_physical_replication_slot('barman_1')", "ALTER ROLE locked NOLOGIN", "REVOKE pg_monitor FROM demoted",
 		"CREATE SUBSCRIPTION feed CONNECTION 'dbname=none' PUBLICATION p WITH (connect = false)")
 	afterDelete := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 	primary.MustRun("config", "set", "random_page_cost=1.5")
 
 	plan := c.rollBack(standby, target, "--dry-run")
 	changes := fmt.Sprint(plan.Changes.RolesRemoved, plan.Changes.RolesRestored, plan.Changes.PasswordsReverted, plan.Changes.RightsReverted,
-		plan.Changes.SubscriptionsRemoved, plan.Changes.UnloggedTables, len(plan.Copies), plan.Warnings)
-	if want := "[joiner] [leaver] [app] [demoted locked] [feed] [postgres.public.cache] 3 []"; changes != want {
+		plan.Changes.SubscriptionsRemoved, plan.Changes.PhysicalSlots, plan.Changes.UnloggedTables, len(plan.Copies), plan.Warnings)
+	if want := "[joiner] [leaver] [app] [demoted locked] [feed] [barman_1] [postgres.public.cache] 3 []"; changes != want {
 		t.Errorf("the dry run shows %s, want %s", changes, want)
 	}
 	if got := c.psql("port=5432 user=holdfast dbname=postgres host="+plan.SocketDir, "SELECT pg_is_in_recovery(), ("+countOrders+")"); got != "t|100" {
@@ -151,6 +152,7 @@ func TestRollbackAndUndo(t *testing.T) {
 	c.wantBranch("10", fmt.Sprint("--timeline=", done.GivenUp.Timeline))
 	c.wantBranch("10", afterDelete)
 	c.wantText(primary.MustRun("backup", "list"), "that a rollback gave up")
+	c.wantText(primary.Run("cluster", "rollback", "--to-time=1 hour ago").String(), "before the end of backup", "Restorable on the present timeline")
 
 	c.Primary().Exec("postgres", "INSERT INTO public.orders VALUES (101)")
 	c.failOver()
@@ -321,6 +323,67 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 			c.wantOrders(100)
 		}
 	}
+}
+
+// The agents finish a rollback whose command has gone. A later command with the same words may mean another one.
+func TestRollbackAfterAnUnseenOne(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	c.fillOrders()
+	n := c.Primary()
+	const byName, byAge = "--to-name=before", "--to-time=0.1s ago"
+	unseen := func(target string) {
+		earlier := c.AwaitHealthy().Rollback
+		cmd := exec.CommandContext(t.Context(), n.Binary, "cluster", "rollback", target, "--yes", "--config", n.ConfigFile())
+		c.must(cmd.Start())
+		c.Eventually("a new rollback", func() error {
+			if s, _ := n.Status(); s.Rollback == nil || earlier != nil && s.Rollback.Since == earlier.Since {
+				return errors.New("none has begun")
+			}
+			return nil
+		})
+		c.must(cmd.Process.Kill())
+		_ = cmd.Wait() // killed
+		c.wantOrders(100)
+	}
+	mistake := func() {
+		n.Exec("postgres", "SELECT pg_create_restore_point('before')")
+		c.deleteOrders()
+	}
+	mistake()
+	unseen(byName)
+	n.Exec("postgres", "INSERT INTO public.orders VALUES (101)")
+	c.rollBack(n, byName, "--yes")
+	c.wantOrders(101)
+
+	n.Exec("postgres", "DELETE FROM public.orders WHERE id = 101")
+	mistake()
+	unseen(byName)
+	mistake()
+	c.rollBack(n, byName, "--yes")
+	c.wantOrders(100)
+
+	unseen(byAge)
+	if r := n.Run("cluster", "rollback", byAge, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "nothing has changed now") {
+		t.Errorf("a relative time after the last rollback gives %s", r)
+	}
+}
+
+func TestRollbackIntoAMigration(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}})
+	c.fillOrders()
+	n := c.Primary()
+	n.Exec("postgres", "BEGIN", "ALTER TABLE public.orders ADD note text", "SELECT pg_create_restore_point('inside')", "DELETE FROM public.orders", "COMMIT")
+	plan := c.rollBack(n, "--to-name=inside", "--dry-run")
+	if !slices.Equal(plan.LockedIn, []string{"postgres"}) {
+		t.Errorf("the copy has locked tables in %v, want postgres", plan.LockedIn)
+	}
+	if got := c.psql("port=5432 user=holdfast dbname=postgres host="+plan.SocketDir, countOrders); !strings.Contains(got, "lock timeout") {
+		t.Errorf("a query of the locked table gives %q", got)
+	}
+	c.rollBack(n, "--to-name=inside", "--yes")
+	c.wantOrders(100)
 }
 
 // A single node with an encrypted archive and its copy, a tablespace, and WAL on another disk.

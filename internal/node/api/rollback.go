@@ -83,6 +83,9 @@ type Preview struct {
 	SocketDir string  `json:"socket_directory,omitempty"` // of a read-only server on port 5432
 	Error     string  `json:"error,omitempty"`            // why there is none, or Changes is incomplete
 	Changes   Changes `json:"changes"`
+
+	// LockedIn lists the databases in which a transaction that was open at the target has locked a table.
+	LockedIn []string `json:"locked_tables_in,omitempty"`
 }
 
 // Changes is what a rollback changes apart from tables.
@@ -95,7 +98,8 @@ type Changes struct {
 	DatabasesRestored    []string `json:"databases_restored,omitempty"`
 	UnloggedTables       []string `json:"unlogged_tables_emptied,omitempty"`
 	LogicalSlots         []string `json:"logical_slots_dropped,omitempty"`
-	Subscriptions        []string `json:"subscriptions,omitempty"` // of the copy
+	PhysicalSlots        []string `json:"physical_slots_dropped,omitempty"` // the users' own
+	Subscriptions        []string `json:"subscriptions,omitempty"`          // of the copy
 	SubscriptionsRemoved []string `json:"subscriptions_removed,omitempty"`
 }
 
@@ -108,6 +112,7 @@ type Rollback struct {
 	To       Position              `json:"to"`
 	GivenUp  *Position             `json:"given_up,omitempty"` // the end of the old history
 	Reported bool                  `json:"reported,omitempty"` // the command has printed the outcome
+	Ended    time.Time             `json:"ended,omitzero"`     // when writes opened
 }
 
 // Position is the end of a history.
@@ -140,6 +145,9 @@ func rollbackOf(b cluster.Rollback) *Rollback {
 	out := &Rollback{Phase: b.Phase, Since: b.Since, Target: b.Target, Reason: b.Reason, To: PositionOf(b.To), Reported: b.Reported}
 	if b.Committed() {
 		out.GivenUp = new(PositionOf(b.GivenUp))
+	}
+	if b.Ended != 0 {
+		out.Ended = time.Unix(b.Ended, 0).UTC()
 	}
 	return out
 }

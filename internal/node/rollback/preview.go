@@ -31,6 +31,9 @@ const previewTimeout = 5 * time.Minute
 
 var errImportAtTarget = fmt.Errorf("%w: an import was in progress at that time, and would resume: choose a time before it began or after its cutover", restore.ErrInvalid)
 
+// A hot standby keeps the exclusive locks of open transactions, and nothing will end those of the copy.
+const lockedSQL = `SELECT DISTINCT datname::text FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE mode = 'AccessExclusiveLock' ORDER BY 1`
+
 // preview runs a hot standby without an upstream on the copy, and compares it with the running
 // server. A rollback does not depend on it, so its failure is part of the result.
 func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (api.Preview, error) {
@@ -54,6 +57,10 @@ func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (ap
 		if importing {
 			return p, errImportAtTarget
 		}
+	}
+	if err == nil {
+		rows, _ := then.Query(ctx, lockedSQL) // CollectRows returns the error
+		p.LockedIn, err = pgx.CollectRows(rows, pgx.RowTo[string])
 	}
 	changesErr := c.compare(ctx, then, &p.Changes)
 	if err = errors.Join(err, changesErr); err != nil {
@@ -90,7 +97,7 @@ func (c *memberCopy) startPreview(ctx context.Context, own *restored.Copy) error
 	if err := os.Mkdir(sockets, 0o700); err != nil {
 		return err
 	}
-	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1"}
+	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1", "lock_timeout=2s"}
 	for i, name := range wal.LimitNames {
 		settings = append(settings, fmt.Sprint(name, "=", own.Limits[i]))
 	}
@@ -139,6 +146,16 @@ func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Chang
 	}
 	for _, s := range slots {
 		out.LogicalSlots = append(out.LogicalSlots, s.Name)
+	}
+	physical, err := valuesByName(ctx, now, `SELECT slot_name::text, '' FROM pg_replication_slots
+		WHERE slot_type = 'physical' AND NOT temporary AND NOT starts_with(slot_name, 'holdfast_')`)
+	if err != nil {
+		return fmt.Errorf("list the physical slots: %w", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(physical)) {
+		if _, ofMember := pgname.ParseSlot(name); !ofMember {
+			out.PhysicalSlots = append(out.PhysicalSlots, name)
+		}
 	}
 	if out.UnloggedTables, err = c.inst.UnloggedTables(ctx); err != nil {
 		return fmt.Errorf("list the unlogged tables: %w", err)
