@@ -223,7 +223,8 @@ func (rn *Runner) start(ctx context.Context, q api.RollbackRequest, out *api.Rol
 func consentTo(q api.RollbackRequest, members []api.RollbackMember) (c change.RollbackConsent, _ error) {
 	shown := members[0].Copy
 	if shown == nil || shown.Incarnation != q.Copy {
-		return c, fmt.Errorf("%s no longer has the copy that was shown (%s): run the command again", members[0].Node, cmp.Or(members[0].Error, "it was removed or replaced"))
+		return c, fmt.Errorf("%s no longer has the copy that was shown (%s): run the command again", members[0].Node,
+			cmp.Or(members[0].Error, "another command has removed or replaced it, or the disk was nearly full"))
 	}
 	c = change.RollbackConsent{After: q.Since, Target: q.Typed, To: shown.End, History: shown.History, Highest: q.Location.Highest}
 	for _, m := range members {
