@@ -32,7 +32,7 @@ type Upgrader struct {
 }
 
 // Converting is the source of pgenv.Env.Converting.
-func (u *Upgrader) Converting() bool { return u.converting.Load() }
+func (up *Upgrader) Converting() bool { return up.converting.Load() }
 
 // New does no I/O.
 func New(en *pgenv.Env, config *pgconf.Config, pm *postmaster.Postmaster, ss *session.Sessions, walCache *localwal.Cache,
