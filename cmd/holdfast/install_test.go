@@ -70,12 +70,18 @@ func TestPackageVersion(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
 	run(t, dir, "git", "init")
-	for _, step := range []struct{ git, want string }{
-		{"commit --allow-empty -m first", `0\.0\.0\+git\d{14}\.[0-9a-f]+`},
-		{"tag v1.2.0-rc-1", `1\.2\.0~rc\.1`},
-		{"commit --allow-empty -m second", `1\.2\.0~rc\.1\+git\d{14}\.[0-9a-f]+`},
-		{"tag v1.2.0", `1\.2\.0`},
+	run(t, dir, "mkdir", "packaging")
+	for _, step := range []struct{ version, git, want string }{
+		{"1.2.0-rc.1", "commit -m first", `1\.2\.0~rc\.1`},
+		{"1.2.0-rc.1", "commit --allow-empty -m second", `1\.2\.0~rc\.1\+git\d{14}\.[0-9a-f]+`},
+		{"1.2.0", "commit -m third", `1\.2\.0`},
+		{"1.2.0", "commit --allow-empty -m fourth", `1\.2\.0\+git\d{14}\.[0-9a-f]+`},
+		{"1.2.0", "tag v1.2.0", `1\.2\.0`},
 	} {
+		if err := os.WriteFile(dir+"/packaging/VERSION", []byte(step.version+"\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		run(t, dir, "git", "add", ".")
 		run(t, dir, "git", strings.Fields("-c user.name=test -c user.email=test@example.invalid "+step.git)...)
 		if got := run(t, dir, checkout(t)+"/scripts/dist", "--version"); !regexp.MustCompile("^" + step.want + "$").MatchString(got) {
 			t.Errorf("after git %s: got %s, want %s", step.git, got, step.want)
