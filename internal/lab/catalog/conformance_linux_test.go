@@ -1,10 +1,13 @@
 package catalog
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"net"
+	"os"
+	"os/exec"
 	"syscall"
 	"testing"
 
@@ -43,6 +46,24 @@ func TestConformance(t *testing.T) {
 		testenv.SkipUnlessLong(t)
 		setuptest.Run(t, sqlitesetup.OnVolume("sqlite-volume", "", place.Network))
 	})
+}
+
+// TestPatroniQuorum starts itself again under scripts/peers, because Debian 12 has no Patroni 4.
+func TestPatroniQuorum(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	const underPeers = "HOLDFAST_UNDER_PEERS"
+	if os.Getenv(underPeers) != "" {
+		setuptest.Run(t, kind(t, "patroni-quorum-fast"))
+		return
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("the lab needs root")
+	}
+	cmd := exec.CommandContext(t.Context(), "../../../scripts/peers", os.Args[0], "-test.v", "-test.run", "^TestPatroniQuorum$")
+	cmd.Env = append(os.Environ(), underPeers+"=1")
+	if out, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(out, []byte("--- PASS: TestPatroniQuorum ")) {
+		t.Fatalf("%v\n%s", err, out)
+	}
 }
 
 func TestSQLiteFullLosesNothingIn20PowerCuts(t *testing.T) {

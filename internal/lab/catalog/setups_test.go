@@ -29,6 +29,7 @@ func TestPromisesOfFaults(t *testing.T) {
 		"patroni":         unwatched,
 		"patroni-fast":    unwatched,
 		"patroni-haproxy": unwatched, "patroni-fast-haproxy": unwatched,
+		"patroni-quorum": unwatched, "patroni-quorum-fast": unwatched, "patroni-quorum-haproxy": unwatched,
 		"pg-async": {setup.HostPower, setup.HostLost, setup.DoubleFailure, setup.CancelStorm, setup.FreezeTakeover, setup.PartitionTakeover, setup.Nemesis},
 	}
 	for _, k := range slices.Concat(plain.Kinds(), plain.Logical(), plain.Controls(), holdfast.Kinds(), patroni.Kinds(), backup.Kinds()) {

@@ -115,7 +115,7 @@ var parts = map[string]part{
 		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
 		{"the lab on servers", in("e2e/servers", "LabPowerCommands LabWithoutPowerControl LabInterruptedDuringCut SQLiteOverSSH")},
 		{"Hetzner", in("lab/place/hetzner", "Servers")},
-		{"Patroni", in("lab/catalog", "Conformance/patroni-fast")},
+		{"Patroni", in("lab/catalog", "Conformance/patroni-fast PatroniQuorum")},
 		{"the report", in("lab/report", "InBrowser")},
 		{"diagnose on every PostgreSQL version", in("measure/diagnose", "Majors")},
 	}},

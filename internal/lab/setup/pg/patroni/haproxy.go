@@ -16,7 +16,7 @@ import (
 
 var haproxyProgram = setup.Program{Name: "haproxy", Package: "haproxy"}
 
-// haproxyConfig has the timers and checks of the haproxy.cfg that Patroni 3.0.2 ships. It differs in
+// haproxyConfig has the timers and checks of the haproxy.cfg that Patroni ships. It differs in
 // listening on loopback, having no statistics page, and checking over TLS.
 const haproxyConfig = `global
     maxconn 100

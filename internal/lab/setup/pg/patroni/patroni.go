@@ -37,29 +37,35 @@ var programs = []setup.Program{
 	{Name: patroniProgram, Package: "patroni"}, {Name: etcdProgram, Package: "etcd-server"}, {Name: etcdctlProgram, Package: "etcd-client"},
 }
 
-// patroniCluster is Patroni with etcd on the same three hosts, synchronous mode:
-// a commit waits until the one standby that may take over has flushed it.
+// patroniCluster is Patroni with etcd on the same three hosts. In synchronous mode, a commit waits
+// for the one standby that may take over. In quorum mode, it waits for either standby.
 type patroniCluster struct {
-	ttl, loop, retry int // seconds
-	certs            certificates
+	timers
+	quorum bool
+	certs  certificates
 }
 
-// Kinds returns Patroni with its default and its shortest timers.
+// timers are in seconds.
+type timers struct{ ttl, loop, retry int }
+
+var defaultTimers, shortestTimers = timers{30, 10, 10}, timers{20, 1, 3}
+
+// Kinds returns Patroni in both modes, with its default and its shortest timers.
 func Kinds() []setup.Kind {
-	direct := []setup.Kind{
-		kind("patroni", "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers", 30, 10, 10),
-		kind("patroni-fast", "patroni with the shortest timers its manual allows", 20, 1, 3),
-	}
-	return append(direct, behindHAProxy(direct[0]), behindHAProxy(direct[1]))
+	usual := kind("patroni", "three hosts, Patroni and etcd, synchronous mode, no watchdog, default timers", defaultTimers, false)
+	fast := kind("patroni-fast", "patroni with the shortest timers its manual allows", shortestTimers, false)
+	quorum := kind("patroni-quorum", "patroni in quorum mode, which needs Patroni 4", defaultTimers, true)
+	quorumFast := kind("patroni-quorum-fast", "patroni-quorum with the shortest timers", shortestTimers, true)
+	return []setup.Kind{usual, fast, behindHAProxy(usual), behindHAProxy(fast), quorum, quorumFast, behindHAProxy(quorum)}
 }
 
-func kind(name, about string, ttl, loop, retry int) setup.Kind {
+func kind(name, about string, t timers, quorum bool) setup.Kind {
 	return setup.Kind{
-		Name: name, About: fmt.Sprintf("%s (ttl %d, loop %d, retry %d)", about, ttl, loop, retry),
-		Engine: setup.Postgres, Hosts: 3, Standbys: 2, Heals: time.Duration(ttl) * time.Second * 3 / 2, Programs: programs,
+		Name: name, About: fmt.Sprintf("%s (ttl %d, loop %d, retry %d)", about, t.ttl, t.loop, t.retry),
+		Engine: setup.Postgres, Hosts: 3, Standbys: 2, Heals: time.Duration(t.ttl) * time.Second * 3 / 2, Programs: programs, Optional: quorum,
 		Caveats: []string{"Patroni ran without a watchdog, which its manual recommends as protection against a hung or stopped agent."},
 		New: func() setup.System {
-			return &managed.Cluster{Product: &patroniCluster{ttl: ttl, loop: loop, retry: retry}}
+			return &managed.Cluster{Product: &patroniCluster{timers: t, quorum: quorum}}
 		},
 	}
 }
@@ -68,12 +74,19 @@ func (p *patroniCluster) Health(m *managed.Member) setup.API {
 	return setup.API{Host: m.Host, Addr: net.JoinHostPort(m.Host.Addr(), strconv.Itoa(patroniPort)), TLS: p.certs.client}
 }
 
-// Synchronous: Patroni 3.0 picks one.
-func (p *patroniCluster) Synchronous(int) int { return 1 }
+func (p *patroniCluster) Synchronous(standbys int) int {
+	if p.quorum {
+		return standbys
+	}
+	return 1
+}
 
 // Ready: Patroni notes in etcd who may take over two seconds after commits began to
 // wait for that one, and until then nobody may. The standby's agent knows.
 func (p *patroniCluster) Ready(ctx context.Context, sync *managed.Member) error {
+	if p.quorum {
+		return p.Health(sync).Get(ctx, "/quorum")
+	}
 	return p.Health(sync).Get(ctx, "/sync")
 }
 
@@ -106,6 +119,11 @@ func (p *patroniCluster) Configure(ctx context.Context, c *managed.Cluster, m *m
 	if err := setup.Require(ctx, []place.Host{m.Host}, programs...); err != nil {
 		return err
 	}
+	if p.quorum {
+		if err := requireQuorumMode(ctx, m.Host); err != nil {
+			return err
+		}
+	}
 	if err := p.certs.install(ctx, c.Env.Hosts, m.Host); err != nil {
 		return err
 	}
@@ -114,6 +132,19 @@ func (p *patroniCluster) Configure(ctx context.Context, c *managed.Cluster, m *m
 		return err
 	}
 	return m.Host.Put(ctx, p.file(m), conf, 0o600)
+}
+
+// requireQuorumMode refuses a Patroni before 4, which would take that mode for asynchronous replication.
+func requireQuorumMode(ctx context.Context, h place.Host) error {
+	version, err := versionOf(ctx, h, patroniProgram)
+	if err != nil {
+		return err
+	}
+	first, _, _ := strings.Cut(version, ".")
+	if major, _ := strconv.Atoi(first); major < 4 {
+		return fmt.Errorf("%w: quorum mode needs Patroni 4, and %s has %s; upgrade it, or use the setup patroni", setup.ErrMissing, h.Name(), version)
+	}
+	return nil
 }
 
 func (p *patroniCluster) file(m *managed.Member) string {
@@ -126,6 +157,10 @@ func (p *patroniCluster) config(c *managed.Cluster, m *managed.Member) object {
 	at := func(port int) string { return net.JoinHostPort(m.Host.Addr(), strconv.Itoa(port)) }
 	login := func(user, suffix string) object { return object{"username": user, "password": c.Password + suffix} }
 	ca, cert, key := tlsFiles(m.Host)
+	mode := json.RawMessage("true")
+	if p.quorum {
+		mode = json.RawMessage(`"quorum"`)
+	}
 	return object{
 		"scope": "lab", "name": m.PG.Name,
 		"restapi": object{"listen": at(patroniPort), "connect_address": at(patroniPort), "cafile": ca, "certfile": cert, "keyfile": key, "verify_client": "required"},
@@ -134,7 +169,7 @@ func (p *patroniCluster) config(c *managed.Cluster, m *managed.Member) object {
 		"bootstrap": object{
 			"dcs": object{
 				"ttl": p.ttl, "loop_wait": p.loop, "retry_timeout": p.retry, "maximum_lag_on_failover": 1 << 20,
-				"synchronous_mode": true,
+				"synchronous_mode": mode,
 				"postgresql": object{
 					"use_pg_rewind": true, "use_slots": true,
 					"remove_data_directory_on_rewind_failure":     true,
@@ -305,20 +340,25 @@ func (p *patroniCluster) Switchover(ctx context.Context, _ *managed.Cluster, fro
 
 func (p *patroniCluster) Versions(ctx context.Context, c *managed.Cluster) (map[string]string, error) {
 	v := map[string]string{}
-	for name, cmd := range map[string]place.Cmd{
-		"patroni": {Path: patroniProgram, Args: []string{"--version"}},
-		"etcd":    {Path: etcdProgram, Args: []string{"--version"}},
-	} {
-		out, err := c.Members[0].Host.Run(ctx, cmd)
+	for _, program := range []string{patroniProgram, etcdProgram} {
+		version, err := versionOf(ctx, c.Members[0].Host, program)
 		if err != nil {
-			return nil, fmt.Errorf("version of %s: %w", name, err)
+			return nil, err
 		}
-		first, _, _ := strings.Cut(string(out), "\n")
-		fields := strings.Fields(first)
-		if len(fields) == 0 {
-			return nil, fmt.Errorf("version of %s: no output", name)
-		}
-		v[name] = fields[len(fields)-1]
+		v[program] = version
 	}
 	return v, nil
+}
+
+func versionOf(ctx context.Context, h place.Host, program string) (string, error) {
+	out, err := h.Run(ctx, place.Cmd{Path: program, Args: []string{"--version"}})
+	if err != nil {
+		return "", fmt.Errorf("version of %s: %w", program, err)
+	}
+	first, _, _ := strings.Cut(string(out), "\n")
+	fields := strings.Fields(first)
+	if len(fields) == 0 {
+		return "", fmt.Errorf("version of %s: no output", program)
+	}
+	return fields[len(fields)-1], nil
 }

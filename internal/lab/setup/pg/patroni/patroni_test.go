@@ -3,6 +3,7 @@ package patroni
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/pg/managed"
 )
@@ -65,6 +67,29 @@ func TestPatroniConfig(t *testing.T) {
 			if s.Name == "etcd" && strings.Contains(args, "--initial-cluster-state existing") != again {
 				t.Errorf("replaced: %v, but etcd is started with %s", again, args)
 			}
+		}
+	}
+}
+
+// installed is a host whose programs print one version.
+type installed struct {
+	addressed
+	version string
+}
+
+func (i installed) Run(context.Context, place.Cmd) ([]byte, error) {
+	return []byte("patroni " + i.version + "\n"), nil
+}
+
+func TestQuorumMode(t *testing.T) {
+	p, c := &patroniCluster{quorum: true}, three()
+	text, err := json.Marshal(p.config(c, c.Members[0]))
+	if err != nil || !strings.Contains(string(text), `"synchronous_mode":"quorum"`) || p.Synchronous(2) != 2 {
+		t.Errorf("%d synchronous standbys, %v, and the configuration %s", p.Synchronous(2), err, text)
+	}
+	for version, refused := range map[string]bool{"3.0.2": true, "4.0.7": false, "10.1": false, "unknown": true} {
+		if err := requireQuorumMode(t.Context(), installed{version: version}); errors.Is(err, setup.ErrMissing) != refused {
+			t.Errorf("Patroni %s: %v", version, err)
 		}
 	}
 }
