@@ -103,6 +103,7 @@ deps-long: deps-test .tools/garage/bin/garage .tools/nfpm-$(NFPM_VERSION)
 	@scripts/deps drivers
 	@scripts/deps ceph
 	@[ "$$(id -u)" != 0 ] || scripts/debian-host
+	@[ "$$(id -u)" != 0 ] || scripts/peers
 
 deps-vm:
 	@scripts/deps vm
@@ -140,7 +141,7 @@ lint-linux: .tools/golangci-lint-$(LINT_VERSION)
 fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
-bench: deps-long build ## benchmarks and tests that measure, on an idle machine; some: BENCH=PATTERN BENCHTIME=3x
+bench: deps-long build ## the figures of docs/benchmarks.md, on an idle machine; others: BENCH=PATTERN BENCHTIME=3x
 	@HOLDFAST_BIN=$(CURDIR)/$(BIN) scripts/bench '$(BENCH)' $(BENCHTIME)
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation

@@ -1,6 +1,22 @@
+# The Patroni setups need Patroni 4.
 study: failover-times
+about: downtime of holdfast and Patroni, for a stock driver behind a proxy and for a client that probes every server
 setups:
+  - setup: holdfast-proxy
   - setup: holdfast
+  - setup: patroni-quorum-haproxy
+  - setup: patroni-quorum
+  - setup: patroni-quorum-fast
 experiments:
-  - {experiment: power-off, repeat: 10, seconds: 2, after: 3, writers: 4, rate: 300}
-  - {experiment: switchover, repeat: 5, seconds: 2, after: 3, writers: 4, rate: 300}
+  - experiment: power-off
+    <<: &load {seconds: 2, after: 3, writers: 4, rate: 300}
+    setups: [holdfast-proxy, holdfast]
+    repeat: 10
+  - experiment: power-off
+    <<: *load
+    setups: [patroni-quorum-haproxy, patroni-quorum, patroni-quorum-fast]
+    repeat: 3
+  - experiment: switchover
+    <<: *load
+    setups: [holdfast, patroni-quorum]
+    repeat: 3

@@ -121,7 +121,7 @@ func BenchmarkIncremental(b *testing.B) {
 		b.Run(pattern, func(b *testing.B) {
 			p.t = b
 			p.use(newArchive())
-			theirs, peer := p.store, pgBackRest(p, "repo1-block=y\nbeta=y\n") // 2.45 calls them beta
+			theirs, peer := p.store, pgBackRest(p, blockIncrements)
 			p.use(newArchive())
 			ours, own := p.store, benchHoldfast(p, gateway)
 			p.sql("ALTER SYSTEM SET wal_keep_size = '32GB'", "SELECT pg_reload_conf()")
@@ -274,15 +274,18 @@ pg1-socket-path=%s
 pg1-user=postgres
 `
 
+const blockIncrements = "repo1-block=y\n" // since pgBackRest 2.46
+
 func benchPgBackRest(p *server, _ *s3test.Server) contender { return pgBackRest(p, "") }
 
 func pgBackRest(p *server, settings string) contender {
-	if _, err := exec.LookPath("pgbackrest"); err != nil {
+	program, err := exec.LookPath("pgbackrest")
+	if err != nil {
 		p.t.Skip("needs pgbackrest")
 	}
 	conf := p.newPath()
 	check(p.t, os.WriteFile(conf, fmt.Appendf(nil, pgBackRestConf, strings.TrimPrefix(p.store.URL(), "s3://"+s3test.Bucket), p.options.Endpoint, p.mkdir(), settings, p.Data, p.Socket), 0o644))
-	command := "pgbackrest --stanza=shop --config=" + conf
+	command := program + " --stanza=shop --config=" + conf
 	p.shell(command + " stanza-create")
 	p.archiveWith(command + " archive-push %p")
 	return contender{

@@ -17,19 +17,18 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 )
 
-// BenchmarkSize runs each operation once, to show how it grows with the database. Between the full
-// and the incremental backup, 1 % of the pages of each of the table's files are updated. pgBackRest
-// uses block increments. The rest is as in BenchmarkBackupRestore.
+// BenchmarkSize runs each operation once on a large database. The backups start with a cold cache.
+// Between the full and the incremental one, 1 % of the pages of each of the table's files are updated.
+// pgBackRest uses block increments. The rest is as in BenchmarkBackupRestore.
 // It needs 2.4 times the database's size on disk, and 3.2 times for the repair.
-//
-//	HOLDFAST_BENCH_MB=24576 go test ./internal/archive -run '^$' -bench 'Size/(holdfast|pgbackrest|page-check)' -benchtime 1x -timeout 3h
-//	HOLDFAST_BENCH_MB=10240 go test ./internal/archive -run '^$' -bench Size/repair -benchtime 1x -timeout 3h
 func BenchmarkSize(b *testing.B) {
 	p, gateway, newArchive, rows := benchServer(b)
 	pages, _ := strconv.Atoi(p.sql("SELECT pg_relation_size('orders') / 8192"))
 	backUpTwice := func(b *testing.B, c contender, round int) {
+		evict(b, p.Data)
 		timed(b, "full", c.backup())
 		p.sql(append(updates(pages, round), "CHECKPOINT")...)
+		evict(b, p.Data)
 		timed(b, "incremental", c.increment())
 		unix.Sync()
 		began, dir := time.Now(), p.newPath()
@@ -54,6 +53,8 @@ func BenchmarkSize(b *testing.B) {
 		o := p.options
 		timed(b, "verify", exec.Command(testbin.Build(b), "backup", "verify", "--from", p.store.URL(), "--scratch", p.mkdir(), "--jobs", "2",
 			"--endpoint", o.Endpoint, "--ca-file", o.CAFile, "--credentials-file", o.CredentialsFile))
+		evict(b, p.Data) // no backup through the replication protocol can be faster than this
+		timed(b, "pg_basebackup", p.shellCommand(fmt.Sprintf("%s/pg_basebackup -d '%s' -Ft -D - -X none -c fast >/dev/null", p.install.BinDir, p.DSN())))
 		p.stopShipping()
 		p.sql("ALTER SYSTEM RESET wal_keep_size", "SELECT pg_reload_conf()")
 		freeDisk(b)
@@ -61,7 +62,7 @@ func BenchmarkSize(b *testing.B) {
 	b.Run("pgbackrest", func(b *testing.B) {
 		p.t = b
 		p.use(newArchive())
-		backUpTwice(b, pgBackRest(p, "repo1-block=y\nbeta=y\n"), 1)
+		backUpTwice(b, pgBackRest(p, blockIncrements), 1)
 		freeDisk(b)
 	})
 
@@ -88,6 +89,15 @@ func updates(pages, round int) (statements []string) {
 		statements = append(statements, fmt.Sprintf("UPDATE public.orders SET total = total + 1 WHERE ctid >= '(%d,0)' AND ctid < '(%d,0)'", first+round*n, first+(round+1)*n))
 	}
 	return statements
+}
+
+// evict takes the files of a data directory out of the page cache.
+func evict(b *testing.B, data string) {
+	unix.Sync()
+	out, err := exec.Command("find", data+"/base", "-type", "f", "-size", "+1M", "-exec", "dd", "if={}", "iflag=nocache", "count=0", "status=none", ";").CombinedOutput()
+	if err != nil || len(out) > 0 {
+		b.Fatalf("evict %s: %v: %s", data, err, out)
+	}
 }
 
 func timed(b *testing.B, name string, cmd *exec.Cmd) {

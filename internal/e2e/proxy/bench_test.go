@@ -122,16 +122,17 @@ func BenchmarkPool(b *testing.B) {
 	if out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-i", "-q", appURL(direct)).CombinedOutput(); err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
-	const rounds, queries = 7, 12800
+	const rounds, queries = 5, 64000 // enough to outweigh the logins of a round's first hand-overs
 	results := map[string][]float64{}
 	for range rounds {
 		for _, mode := range []string{"simple", "prepared"} {
 			for _, clients := range []int{8, 64} {
+				prefix, tps := fmt.Sprintf("%s-%d-clients-", mode, clients), map[string]float64{}
 				for name, address := range ports {
-					_, tps := pgbench(b, c, address, clients, queries, "-S", "-M", mode)
-					key := fmt.Sprintf("%s-%d-clients-%s-tps", mode, clients, name)
-					results[key] = append(results[key], tps)
+					_, tps[name] = pgbench(b, c, address, clients, queries, "-S", "-M", mode)
+					results[prefix+name+"-tps"] = append(results[prefix+name+"-tps"], tps[name])
 				}
+				results[prefix+"%"] = append(results[prefix+"%"], 100*tps["pooled"]/tps["pgbouncer"])
 			}
 		}
 	}

@@ -18,30 +18,19 @@ import (
 )
 
 // BenchmarkThroughput reports the throughput of pgbench -N on one setup as a share of another's.
-// Both run all the time, and take short turns, so that a drift in the machine's speed cancels.
+// Both run all the time, and take short turns, so that a drift in the machine's speed cancels. That
+// hides the agents' fixed cost, which docs/examples/throughput.yaml measures.
 // HOLDFAST_OTHER_BIN adds a comparison with another holdfast. Run it with -benchtime 1x.
 func BenchmarkThroughput(b *testing.B) {
 	direct := func(c *clustertest.Cluster) string { return net.JoinHostPort(c.Primary().Host, strconv.Itoa(c.Port)) }
-	archived := func(b *testing.B) *clustertest.Cluster {
-		dir := pgtest.New(b, pgtest.BinDir(b)).Socket // Postgres's user may write there
-		return clustertest.Start(b, clustertest.Options{InitFlags: []string{"--archive", dir}})
-	}
-	b.Run("cluster", func(b *testing.B) {
-		c := clustertest.Start(b, clustertest.Options{})
-		compareThroughput(b, c, direct(c), startPlainQuorum(b, c))
-	})
 	b.Run("archive", func(b *testing.B) {
-		c := archived(b)
-		compareThroughput(b, c, direct(c), startPlainQuorum(b, c))
+		dir := pgtest.New(b, pgtest.BinDir(b)).Socket // Postgres's user may write there
+		c := clustertest.Start(b, clustertest.Options{InitFlags: []string{"--archive", dir}})
+		compareThroughput(b, c, direct(c), direct(clustertest.Start(b, clustertest.Options{})))
 	})
-	b.Run("archive+proxy", func(b *testing.B) {
-		c := archived(b)
-		compareThroughput(b, c, c.StartProxy(c.IssueProxy("web")).Listen, startPlainQuorum(b, c))
-	})
-	b.Run("haproxy", func(b *testing.B) {
-		c := archived(b)
-		baseline, _ := startHAProxy(b, c, startPlainQuorum(b, c))
-		compareThroughput(b, c, c.StartProxy(c.IssueProxy("web")).Listen, baseline)
+	b.Run("proxy", func(b *testing.B) {
+		c := clustertest.Start(b, clustertest.Options{})
+		compareThroughput(b, c, c.StartProxy(c.IssueProxy("web")).Listen, direct(c))
 	})
 	b.Run("feedback", func(b *testing.B) {
 		c := clustertest.New(b, clustertest.Options{})
@@ -64,7 +53,7 @@ func compareThroughput(b *testing.B, c *clustertest.Cluster, address, baseline s
 		pgbench(b, c, at, 8, 16000, "-N") // every page gets its image in the WAL
 	}
 	const rounds = 10
-	for _, load := range []struct{ clients, transactions int }{{1, 600}, {8, 2400}, {32, 3200}} {
+	for _, load := range []struct{ clients, transactions int }{{1, 600}, {8, 2400}} {
 		tps := func(at string) float64 {
 			_, tps := pgbench(b, c, at, load.clients, load.transactions, "-N")
 			return tps
