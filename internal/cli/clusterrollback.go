@@ -124,15 +124,21 @@ func (b rollbackCmd) run(ctx context.Context) error {
 // repeatWindow is how long after a rollback the same command is taken for a repeat of the interrupted one.
 const repeatWindow = 15 * time.Minute
 
-// report prints the outcome of a rollback that ended while no command was following it. Long afterwards,
-// or with a relative time that now lies after it, the user may as well want another rollback.
-// Then the command neither begins one nor succeeds.
+// mayWantAnother reports whether the command may mean a new rollback, although it repeats the words of
+// one that has ended. That is so long afterwards, or with a relative time that now lies after that one.
+func (b rollbackCmd) mayWantAnother(ended, now time.Time) bool {
+	isLate := b.typed != "" && now.Sub(ended) > repeatWindow
+	return isLate || b.target.Target.Time.After(ended)
+}
+
+// report prints the outcome of a rollback that ended while no command was following it. If the user may
+// want another, the command neither begins one nor succeeds.
 func (b rollbackCmd) report(ctx context.Context, last *api.Rollback) error {
 	fmt.Fprintf(b.env.Stderr, "This rollback ended at %s, after its command was interrupted. Commits since then stay.\n", last.Ended.Local().Format(time.DateTime))
 	if err := b.follow(ctx, last.Since, nil); err != nil {
 		return err
 	}
-	if b.typed != "" && time.Since(last.Ended) > repeatWindow || b.target.Target.Time.After(last.Ended) {
+	if b.mayWantAnother(last.Ended, time.Now()) {
 		return withCode(exitRefused, errors.New("that is the outcome of the earlier command, and nothing has changed now: to roll back once more, run the command again"))
 	}
 	return nil
