@@ -101,7 +101,7 @@ func (all damages) explain(err error) bool {
 }
 
 // exitUnreachable is the exit code of a restore whose target lies outside the restorable ranges.
-const exitUnreachable = 2
+const exitUnreachable = 1
 
 // excuseRefusal reports whether err is a refusal to restore to p for lack of a damaged object. Wrong data is never excused.
 func (all damages) excuseRefusal(p restorePoint, err error) bool {
