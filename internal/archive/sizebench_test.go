@@ -39,6 +39,7 @@ func BenchmarkSize(b *testing.B) {
 		r.Kill()
 		check(b, os.RemoveAll(dir))
 		b.ReportMetric(storedMB(b, p.store, ""), "stored-MB")
+		b.ReportMetric(float64(pages)/128, "database-MB")
 	}
 	freeDisk := func(b *testing.B) {
 		check(b, p.store.Bucket.Delete(b.Context(), buckettest.Keys(b, p.store.Bucket, "")...))

@@ -91,7 +91,7 @@ func reason(t *test) string {
 	case t.kind == testenv.OtherSuite && t.detail == string(testenv.LongSuite):
 		return "long: make test-all or make soak"
 	case t.kind == testenv.OtherSuite && t.detail == string(testenv.BenchSuite):
-		return "a measurement: make bench"
+		return "a measurement: make bench BENCH=NAME"
 	case t.kind == testenv.OtherSuite:
 		return "another suite: make test-" + t.detail
 	}
