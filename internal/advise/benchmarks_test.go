@@ -15,10 +15,10 @@ func TestFiguresMatchTheBenchmarks(t *testing.T) {
 	}
 	limit := float64(30 * second)
 	for _, pattern := range []string{
-		fmt.Sprintf(`Primary loses power \| holdfast \|.*–%.0f\)`, holdfastCluster(Needs{}).downtime.Ms),
+		fmt.Sprintf(`every server \| holdfast \|.*–%.2f\)`, holdfastCluster(Needs{}).downtime.Ms/second),
 		fmt.Sprintf(`When all hosts were lost.* %.0f ms at worst`, holdfastCluster(Needs{}).siteLoss.Ms),
 		fmt.Sprintf(`holdfast chart \|.* %.1f s \|`, holdfastCluster(Needs{Kubernetes: true}).downtime.Ms/second),
-		fmt.Sprintf(`, default timers \|.*–%.1f\)`, patroniCluster(Needs{}).downtime.Ms/second),
+		fmt.Sprintf(`Patroni, default timers \|.*–%.1f\)`, patroniCluster(Needs{}).downtime.Ms/second),
 		fmt.Sprintf(`, shortest timers \|.*–%.1f\)`, patroniCluster(Needs{MaxDowntimeMs: &limit}).downtime.Ms/second),
 	} {
 		if !regexp.MustCompile(pattern).Match(page) {
