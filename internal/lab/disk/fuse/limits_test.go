@@ -56,26 +56,31 @@ func large(t *testing.T, d *daemon, bytes int) string {
 	return d.path("large")
 }
 
-// readsNear reads for a while and compares bytes or operations per second with a
-// limit. More than the limit is an error at once; a busy machine can make it less,
-// so that has several tries.
-func readsNear(t *testing.T, what, path string, size, threads int, unit, want float64) (n int64) {
+// readsNear reads for a second and compares bytes or operations per second with a limit.
+func readsNear(t *testing.T, what, path string, size, threads int, unit, want float64) {
+	t.Helper()
+	rateNear(t, what, want, func() float64 {
+		n, took := directReads(t, path, size, threads, time.Second)
+		return float64(n) * unit / took.Seconds()
+	})
+}
+
+// rateNear compares a rate with a limit. More than the limit is an error at once;
+// a busy machine can make it less, so that has several tries.
+func rateNear(t *testing.T, what string, want float64, measure func() float64) {
 	t.Helper()
 	const within = 0.15
 	var got float64
 	for range 6 {
-		var took time.Duration
-		n, took = directReads(t, path, size, threads, time.Second)
-		got = float64(n) * unit / took.Seconds()
+		got = measure()
 		if got > want*(1+within) {
 			break
 		}
 		if got >= want*(1-within) {
-			return n
+			return
 		}
 	}
 	t.Errorf("%s: %.0f, want %.0f within %.0f %%", what, got, want, 100*within)
-	return n
 }
 
 // TestLimitsAreKept measures what a small volume lets through.
@@ -121,7 +126,15 @@ func TestCreditIsSpent(t *testing.T) {
 		must(t, err)
 		spent = stats["iops_credit"] < 20 // some comes back until the counters are read
 	}
-	readsNear(t, "reads per second without credit", path, 4096, 8, 1, 100)
+	rateNear(t, "reads per second without credit", 100, func() float64 {
+		// Credit comes back whenever nobody reads. The pause stands for a busy machine.
+		time.Sleep(200 * time.Millisecond)
+		began := time.Now()
+		stats, err := d.Stats(d.ctx())
+		must(t, err)
+		n, _ := directReads(t, path, 4096, 8, time.Second)
+		return (float64(n) - stats["iops_credit"]) / time.Since(began).Seconds()
+	})
 }
 
 // TestParallelCap holds reads of 100 ms each to two at once: so long that a busy machine
