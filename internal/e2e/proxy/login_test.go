@@ -200,6 +200,7 @@ func TestHealthBeforeAClientFails(t *testing.T) {
 	}
 	awaitProblem(c, p, "timed out")
 	mustQuery(t, holder, "UNLISTEN *")
+	mustQuery(t, holder, "SELECT 1") // the proxy frees the backend after its answer, and before the next statement
 	if body, err := p.Get("/health"); err != nil {
 		t.Errorf("just after the pool was freed: %s", body)
 	}
