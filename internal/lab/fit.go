@@ -89,9 +89,20 @@ func (p *Plan) checkProgram(program setup.Program) (err error) {
 	case copied && !p.copiesPrograms():
 		err = fmt.Errorf("%w: place %s copies %s from this machine; start the run on Linux of the servers' architecture, without `binary`", setup.ErrMissing, p.Study.Place, program.Name)
 	case copied || p.offers.LocalPrograms:
-		_, err = program.Local()
+		err = p.checkLocal(program)
 	}
 	return err
+}
+
+// checkLocal checks each program once, because asking for its version can take a second.
+func (p *Plan) checkLocal(program setup.Program) error {
+	if _, known := p.checked[program]; !known {
+		if p.checked == nil {
+			p.checked = map[setup.Program]error{}
+		}
+		p.checked[program] = program.CheckLocal()
+	}
+	return p.checked[program]
 }
 
 // copiesPrograms reports whether this machine's builds run on the hosts.

@@ -22,8 +22,9 @@ type Plan struct {
 	Study *config.Study
 	Seed  uint64
 
-	offers place.Capabilities
-	cells  []planned
+	offers  place.Capabilities
+	cells   []planned
+	checked map[setup.Program]error // see checkLocal
 }
 
 // planned is one cell that is to run.

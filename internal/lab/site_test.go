@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -243,5 +244,21 @@ func TestBlankHostsNeedProgramsFromThisMachine(t *testing.T) {
 		if err := p.checkProgram(c.program); !errors.Is(err, c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
+	}
+}
+
+func TestPlanRefusesAnOldProgram(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	if err := os.WriteFile(dir+"/rival", []byte("#!/bin/sh\necho rival 3.0.2\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	p := &Plan{Study: &config.Study{}, offers: place.Capabilities{LocalPrograms: true}}
+	if err := p.checkProgram(setup.Program{Name: "rival", MinMajor: 3}); err != nil {
+		t.Error(err)
+	}
+	err := p.checkProgram(setup.Program{Name: "rival", MinMajor: 4, IfTooOld: "upgrade it"})
+	if !errors.Is(err, setup.ErrMissing) || err.Error() != "the setup needs rival 4 or later, and this machine has 3.0.2; upgrade it" {
+		t.Errorf("got %v", err)
 	}
 }

@@ -119,7 +119,7 @@ func (k Kind) Packages() []string {
 // for places whose hosts run this machine's programs; Deploy looks on the hosts.
 func (k Kind) Missing() error {
 	for _, p := range k.Programs {
-		if _, err := p.Local(); err != nil {
+		if err := p.CheckLocal(); err != nil {
 			return fmt.Errorf("setup %s: %w", k.Name, err)
 		}
 	}

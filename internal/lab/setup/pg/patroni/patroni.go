@@ -33,8 +33,12 @@ const (
 	etcdPeerPort = 2380
 )
 
-var programs = []setup.Program{
-	{Name: patroniProgram, Package: "patroni"}, {Name: etcdProgram, Package: "etcd-server"}, {Name: etcdctlProgram, Package: "etcd-client"},
+func programs(quorum bool) []setup.Program {
+	patroni := setup.Program{Name: patroniProgram, Package: "patroni"}
+	if quorum { // an older one would take that mode for asynchronous replication
+		patroni.MinMajor, patroni.IfTooOld = 4, "upgrade it, or leave -quorum out of the setup's name"
+	}
+	return []setup.Program{patroni, {Name: etcdProgram, Package: "etcd-server"}, {Name: etcdctlProgram, Package: "etcd-client"}}
 }
 
 // patroniCluster is Patroni with etcd on the same three hosts. In synchronous mode, a commit waits
@@ -62,7 +66,7 @@ func Kinds() []setup.Kind {
 func kind(name, about string, t timers, quorum bool) setup.Kind {
 	return setup.Kind{
 		Name: name, About: fmt.Sprintf("%s (ttl %d, loop %d, retry %d)", about, t.ttl, t.loop, t.retry),
-		Engine: setup.Postgres, Hosts: 3, Standbys: 2, Heals: time.Duration(t.ttl) * time.Second * 3 / 2, Programs: programs, Optional: quorum,
+		Engine: setup.Postgres, Hosts: 3, Standbys: 2, Heals: time.Duration(t.ttl) * time.Second * 3 / 2, Programs: programs(quorum), Optional: quorum,
 		Caveats: []string{"Patroni ran without a watchdog, which its manual recommends as protection against a hung or stopped agent."},
 		New: func() setup.System {
 			return &managed.Cluster{Product: &patroniCluster{timers: t, quorum: quorum}}
@@ -116,13 +120,8 @@ var missed = regexp.MustCompile(`Got response from |promoted self to leader|acqu
 func (p *patroniCluster) MissesPrimary(line string) bool { return missed.MatchString(line) }
 
 func (p *patroniCluster) Configure(ctx context.Context, c *managed.Cluster, m *managed.Member) error {
-	if err := setup.Require(ctx, []place.Host{m.Host}, programs...); err != nil {
+	if err := setup.Require(ctx, []place.Host{m.Host}, programs(p.quorum)...); err != nil {
 		return err
-	}
-	if p.quorum {
-		if err := requireQuorumMode(ctx, m.Host); err != nil {
-			return err
-		}
 	}
 	if err := p.certs.install(ctx, c.Env.Hosts, m.Host); err != nil {
 		return err
@@ -132,19 +131,6 @@ func (p *patroniCluster) Configure(ctx context.Context, c *managed.Cluster, m *m
 		return err
 	}
 	return m.Host.Put(ctx, p.file(m), conf, 0o600)
-}
-
-// requireQuorumMode refuses a Patroni before 4, which would take that mode for asynchronous replication.
-func requireQuorumMode(ctx context.Context, h place.Host) error {
-	version, err := versionOf(ctx, h, patroniProgram)
-	if err != nil {
-		return err
-	}
-	first, _, _ := strings.Cut(version, ".")
-	if major, _ := strconv.Atoi(first); major < 4 {
-		return fmt.Errorf("%w: quorum mode needs Patroni 4, and %s has %s; upgrade it, or use the setup patroni", setup.ErrMissing, h.Name(), version)
-	}
-	return nil
 }
 
 func (p *patroniCluster) file(m *managed.Member) string {
@@ -341,24 +327,11 @@ func (p *patroniCluster) Switchover(ctx context.Context, _ *managed.Cluster, fro
 func (p *patroniCluster) Versions(ctx context.Context, c *managed.Cluster) (map[string]string, error) {
 	v := map[string]string{}
 	for _, program := range []string{patroniProgram, etcdProgram} {
-		version, err := versionOf(ctx, c.Members[0].Host, program)
+		version, err := setup.Program{Name: program}.VersionOn(ctx, c.Members[0].Host)
 		if err != nil {
 			return nil, err
 		}
 		v[program] = version
 	}
 	return v, nil
-}
-
-func versionOf(ctx context.Context, h place.Host, program string) (string, error) {
-	out, err := h.Run(ctx, place.Cmd{Path: program, Args: []string{"--version"}})
-	if err != nil {
-		return "", fmt.Errorf("version of %s: %w", program, err)
-	}
-	first, _, _ := strings.Cut(string(out), "\n")
-	fields := strings.Fields(first)
-	if len(fields) == 0 {
-		return "", fmt.Errorf("version of %s: no output", program)
-	}
-	return fields[len(fields)-1], nil
 }

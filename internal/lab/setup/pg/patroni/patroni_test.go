@@ -88,8 +88,12 @@ func TestQuorumMode(t *testing.T) {
 		t.Errorf("%d synchronous standbys, %v, and the configuration %s", p.Synchronous(2), err, text)
 	}
 	for version, refused := range map[string]bool{"3.0.2": true, "4.0.7": false, "10.1": false, "unknown": true} {
-		if err := requireQuorumMode(t.Context(), installed{version: version}); errors.Is(err, setup.ErrMissing) != refused {
+		hosts := []place.Host{installed{version: version}}
+		if err := setup.Require(t.Context(), hosts, programs(true)...); errors.Is(err, setup.ErrMissing) != refused {
 			t.Errorf("Patroni %s: %v", version, err)
+		}
+		if err := setup.Require(t.Context(), hosts, programs(false)...); err != nil {
+			t.Errorf("Patroni %s in synchronous mode: %v", version, err)
 		}
 	}
 }
