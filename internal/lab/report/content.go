@@ -99,6 +99,9 @@ func newSummary(run *result.Run, groups []result.Group) *content {
 	if run.Finished == "" {
 		c.Warnings = append(c.Warnings, "This run did not finish: it was interrupted or is still running. Only completed cells are shown.")
 	}
+	if line := skippedLine(run); line != "" && c.Reproduction == nil { // its conclusion counts them
+		c.Warnings = append(c.Warnings, line)
+	}
 	if factsOf(groups).processKill {
 		c.Warnings = append(c.Warnings, "This was a process kill, not a power cut. "+
 			"It tests failover, but unflushed data survives a kill, and peers may notice it sooner than a dead host.")
@@ -110,6 +113,28 @@ func newSummary(run *result.Run, groups []result.Group) *content {
 	c.SelftestEnd = selftestEnd(run)
 	c.addVerdicts(run, groups)
 	return c
+}
+
+// skippedLine warns of the planned cells that were skipped whole. It is "" if there are none.
+func skippedLine(run *result.Run) string {
+	counted := map[int]bool{0: true} // the cells of old runs have no number
+	for i := range run.Cells {
+		counted[run.Cells[i].Planned] = true
+	}
+	var skipped []result.Skipped
+	for _, s := range run.Skipped {
+		if !counted[s.Planned] {
+			counted[s.Planned], skipped = true, append(skipped, s)
+		}
+	}
+	if len(skipped) == 0 {
+		return ""
+	}
+	which := "was skipped:"
+	if len(skipped) > 1 {
+		which = "were skipped, such as"
+	}
+	return fmt.Sprintf("%d of %s %s %s (%s).", len(skipped), countOf(float64(result.Planned(run)+len(skipped)), "cell", "cells"), which, skipped[0].Cell, skipped[0].Why)
 }
 
 // failedTransactions warns once for each of the user's scripts of which 1 % or more failed in some cell.

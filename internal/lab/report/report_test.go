@@ -193,7 +193,12 @@ func variants() map[string]*result.Run {
 		c.IDs = []result.IDRange{{From: math.MaxUint64 - 1, To: math.MaxUint64, Outcome: result.OutcomeAcked}, {From: 0, To: 3, Outcome: result.OutcomeNeverAttempted, Survived: true}}
 		c.Events = []result.Event{{AtMs: -9e9, What: "long ago"}, {AtMs: 1, UntilMs: 2, What: ""}}
 	}
-	return map[string]*result.Run{"empty": empty, "interrupted": interrupted, "failed": failed, "mixed": mixed,
+	skipped := selftest()
+	skipped.Cells[0].Planned = 1
+	skipped.Skipped = []result.Skipped{
+		{Cell: "one method", Why: "unsupported", Planned: 1}, {Cell: "rival", Why: "too old", Planned: 4}, {Cell: "rival-fast", Why: "too old", Planned: 5},
+	}
+	return map[string]*result.Run{"skipped": skipped, "empty": empty, "interrupted": interrupted, "failed": failed, "mixed": mixed,
 		"damaged": damaged, "odd": odd, "sample": resulttest.Sample(1, 3), "selftest": selftest()}
 }
 
@@ -211,6 +216,7 @@ func TestRunsInEveryState(t *testing.T) {
 	for name, want := range map[string]string{
 		"empty":       "No cell has finished, so there are no results.",
 		"interrupted": "did not finish",
+		"skipped":     "2 of 5 cells were skipped, such as rival (too old).",
 		"failed":      "the lab failed: no space",
 		"mixed":       "Some figures of this run are simulated, others",
 		"selftest":    "Self-test: 3 of 3 negative controls detected.",
