@@ -110,7 +110,30 @@ func TestDist(t *testing.T) {
 	if got := run(t, root+"/dist", "dpkg-deb", "--info", deb, "conffiles"); got != "/etc/needrestart/conf.d/holdfast.conf" {
 		t.Errorf("the configuration files are %q", got)
 	}
-	if got, want := run(t, dir, dir+"/usr/bin/holdfast", "version"), run(t, root, "git", "describe", "--always", "--tags"); !strings.Contains(got, want) {
+	if got, want := run(t, dir, dir+"/usr/bin/holdfast", "version"), run(t, root, "scripts/version"); !strings.HasPrefix(got, "holdfast "+want+" ") {
 		t.Errorf("got %q, want version %s", got, want)
+	}
+	checkRelativeLinks(t, dir+"/usr/share/doc/holdfast")
+}
+
+// checkRelativeLinks requires the files that the Markdown pages under dir link to.
+func checkRelativeLinks(t *testing.T, dir string) {
+	t.Helper()
+	link, count := regexp.MustCompile(`\]\(([^):#]+)[)#]`), 0
+	for page := range strings.Lines(run(t, dir, "find", ".", "-name", "*.md")) {
+		page = filepath.Join(dir, strings.TrimSpace(page))
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
+			count++
+			if _, err := os.Stat(filepath.Join(filepath.Dir(page), m[1])); err != nil {
+				t.Errorf("%s links to %s, which the package lacks", page, m[1])
+			}
+		}
+	}
+	if count == 0 {
+		t.Errorf("%s has no links", dir)
 	}
 }
