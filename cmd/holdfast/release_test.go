@@ -33,7 +33,7 @@ func TestRelease(t *testing.T) {
 	if got := run(t, root, helm, "template", "db", only("*.tgz"), "--set", "image.tag=1,storage.className=c"); !strings.Contains(got, `"registry.example.com/holdfast:1"`) {
 		t.Errorf("the chart does not name the image:\n%s", got)
 	}
-	version := run(t, root, "git", "describe", "--always", "--tags")
+	version := run(t, root, "scripts/version")
 	for pattern, program := range map[string]string{"*-pg15-bookworm.tar": "postgres --version", "*-proxy.tar": "holdfast proxy --help"} {
 		container := run(t, root, buildah, "from", "--quiet", "oci-archive:"+only(pattern))
 		got := run(t, root, buildah, "run", "--isolation=chroot", container, "sh", "-c", "holdfast version && "+program)
