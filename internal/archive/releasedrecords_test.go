@@ -76,3 +76,18 @@ func TestReleasedWriterRecords(t *testing.T) {
 		}
 	})
 }
+
+// A cluster rolled back from timeline 1. Of its archive, only the records are kept here.
+func TestReleasedRollbackRecord(t *testing.T) {
+	released.EachWith(t, "archives/rolled-back", func(t *testing.T, r released.Release) {
+		a := openDirectory(t, r.Copy(t, "archives/rolled-back"), "test")
+		objects, err := a.Bucket.List(t.Context(), lostDir, "")
+		rollbacks := parseRollbacks(objects)
+		if err != nil || len(rollbacks) != 1 {
+			t.Fatalf("the rollbacks are %+v, %v", rollbacks, err)
+		}
+		if got := rollbacks[0]; got.Timeline != 1 || got.End == 0 || got.LastCommit.IsZero() || got.Backup == "" {
+			t.Errorf("the rollback is %+v", got)
+		}
+	})
+}

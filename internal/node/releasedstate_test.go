@@ -12,6 +12,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
+	"github.com/holdfast-db/holdfast/internal/node/description"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
@@ -41,6 +43,8 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("backup-response", reflect.TypeFor[backup.Response]())
 	s.Add("upgrade-request", reflect.TypeFor[api.UpgradeRequest]())
 	s.Add("upgrade-reply", reflect.TypeFor[api.UpgradeReply]())
+	s.Add("rollback-request", reflect.TypeFor[api.RollbackRequest]())
+	s.Add("rollback-reply", reflect.TypeFor[api.RollbackReply]())
 	s.Add("proxy-request", reflect.TypeFor[api.ProxyRequest]())
 	s.Add("proxy-reply", reflect.TypeFor[api.ProxyReply]())
 	s.Add("proxy-hello", reflect.TypeFor[api.ProxyHello]())
@@ -51,7 +55,7 @@ func TestReleasedRequests(t *testing.T) {
 	released.Keeps(t, "fields/requests.txt", s.Fields)
 	released.Keeps(t, "peer-routes.txt", []string{transport.PathFounding, transport.PathRead, transport.PathPropose, transport.PathStatus, transport.PathAttend, transport.PathCommand,
 		transport.PathCredential, transport.PathMembers, transport.PathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
-		transport.PathRepair, transport.PathFullCopy, transport.PathLinkSet, pagecheck.Path})
+		transport.PathRepair, transport.PathFullCopy, transport.PathLinkSet, pagecheck.Path, api.PathRollback})
 }
 
 func TestReleasedFileFields(t *testing.T) {
@@ -62,6 +66,8 @@ func TestReleasedFileFields(t *testing.T) {
 	s.Add("lineage.json", reflect.TypeFor[lineage.Record]())
 	s.Add("origin.json", reflect.TypeFor[lineage.OriginRecord]())
 	s.Add("bootstrapped.json", reflect.TypeFor[lineage.BootstrapMarker]())
+	s.Add("restored.json", reflect.TypeFor[restored.Copy]())
+	s.Add("holdfast-cluster.json", reflect.TypeFor[description.Description]())
 	released.Keeps(t, "fields/files.txt", s.Fields)
 }
 

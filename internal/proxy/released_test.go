@@ -30,7 +30,11 @@ func TestReleasedMessages(t *testing.T) {
 		c := must(config.ParseProxy("proxy.yaml", r.Read(t, "proxy/proxy.yaml")))
 		must(pki.ProxyClientTLS([]byte(c.CA)))
 		hello := readReleased[api.ProxyHello](t, r, "proxy/hello.json", api.MaxProxyReport)
-		if hello.Protocol != api.ProxyProtocol || hello.Token != c.Token || !strings.HasPrefix(hello.Report.Version, string(r)) || hello.Report.Pooler == nil {
+		version := "1."
+		if r.Before(released.Sixth) { // these report their commit
+			version = string(r)
+		}
+		if hello.Protocol != api.ProxyProtocol || hello.Token != c.Token || !strings.HasPrefix(hello.Report.Version, version) || hello.Report.Pooler == nil {
 			t.Errorf("protocol %d, report %+v, or another token than proxy.yaml's", hello.Protocol, hello.Report)
 		}
 		u := readReleased[api.ProxyUpdate](t, r, "proxy/update.json", api.MaxProxyUpdate)

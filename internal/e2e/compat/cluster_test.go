@@ -81,6 +81,7 @@ admin POST /member
 admin POST /command
 admin POST /import
 admin POST /upgrade
+admin POST /rollback
 admin POST /proxies`
 
 // checkRoutes asks for each route. A POST has an invalid body, so that it does nothing.

@@ -20,7 +20,7 @@ const recordEnv = "HOLDFAST_RECORD"
 //	HOLDFAST_LONG=1 HOLDFAST_RECORD=/tmp/COMMIT go test -p 1 -run 'Released|TestRecord|TestStatusAndMetrics' ./...
 //
 // then move the directory into testdata and append the commit to the list of releases. Set
-// HOLDFAST_BIN to the program from `make build`, so that the files have the commit as their version.
+// HOLDFAST_BIN to the program from `make build`, so that the files have the release's version.
 // The files name the host and the directories of the PostgreSQL programs.
 func Record(t testing.TB, name string, data []byte) {
 	t.Helper()

@@ -26,10 +26,11 @@ const (
 	Second Release = "daba46d"
 	Fourth Release = "117dbc9a"
 	Fifth  Release = "f7e337f"
+	Sixth  Release = "9807386d"
 )
 
 // all lists the releases, oldest first.
-var all = []Release{First, Second, "17a95f6", Fourth, Fifth}
+var all = []Release{First, Second, "17a95f6", Fourth, Fifth, Sixth}
 
 // Before reports whether r is older than other.
 func (r Release) Before(other Release) bool { return slices.Index(all, r) < slices.Index(all, other) }
