@@ -42,7 +42,7 @@ URL is s3://bucket/prefix or file:///path, one per DB.`,
 		SuggestionsMinimumDistance: 2,
 	}
 	cmd.AddCommand(newSQLiteRunCmd(env), newSQLiteWatchdogCmd(), newSQLiteReplicateCmd(env), newSQLiteStatusCmd(env), newSQLiteFollowCmd(env), newSQLitePromoteCmd(env), newSQLiteRestoreCmd(env))
-	cmd.AddCommand(newSQLiteSyncCmd(env), newSQLiteReloadCmd(env), newSQLiteUnsealCmd(env))
+	cmd.AddCommand(newSQLiteExecCmd(env), newSQLiteSyncCmd(env), newSQLiteReloadCmd(env), newSQLiteUnsealCmd(env))
 	return cmd
 }
 
@@ -51,15 +51,14 @@ func newSQLiteRunCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run DB URL",
 		Short: "Run an application on one of several hosts, with automatic failover",
-		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys,
-and one of them takes over when the primary stops or dies. Only the primary's file accepts writes.
-A former primary rejoins as a standby, and keeps its own commits in DB.old-TIME.
+		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys.
+Each commit of the application returns only once one standby has flushed it, and that standby takes over when the primary dies.
+Any two of the primary, that standby and the bucket keep the application running.
 
-The primary pauses its application while it has not reached the bucket for --fence-after, which is 70s
-by default until there is a standby. With --peer-address it keeps running while the standbys promise not to take over.
-A primary that cannot commit or replicate hands over. Start the host that has the database first.`,
-		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server --listen :7481 --token-file token --peer-address 10.0.0.1:7481
-  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"`,
+The hosts find each other through the bucket, and connect to TCP port 7482, or to --listen if that is not on loopback.
+An application that exits is started again, and moves only if it keeps failing. Start the host that has the database first.`,
+		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server
+  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server" --peer-address 10.0.0.1:7482`,
 		Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {
@@ -75,7 +74,6 @@ A primary that cannot commit or replicate hands over. Start the host that has th
 	}
 	f.FenceAfter = failover.MinLease
 	f.registerService(cmd)
-	cmd.Flags().StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach --listen; their promises then keep the application running in a bucket outage")
 	f.access.registerAccess(cmd, "")
 	return cmd
 }
@@ -140,12 +138,13 @@ After "holdfast sqlite promote DB" this command runs the primary and starts --ex
 
 func newSQLitePromoteCmd(env Env) *cobra.Command {
 	var f sqliteFlags
-	var planned, asJSON bool
+	var request sqlite.PromotionRequest
+	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "promote DB",
 		Short: "Make a standby the primary",
-		Long: `Claim the next epoch, which stops the old primary. Then apply its last uploads, verify every page,
-start replicating, and report what may have been lost.
+		Long: `Claim the next epoch, which stops the old primary. Then apply its last commits, verify every page, and start replicating.
+If commits may be lost, or the old primary may go on acknowledging them, it says which and exits with code 4.
 
 The running "holdfast sqlite follow" becomes the primary, with its own flags. If none is running,
 this command stays in the foreground as the primary, and takes the flags of "replicate".`,
@@ -155,10 +154,10 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			foreground := false // a running standby would ignore these flags
 			cmd.Flags().Visit(func(flag *pflag.Flag) {
-				foreground = foreground || flag.Name != "planned" && flag.Name != "json" && flag.Name != "litestream"
+				foreground = foreground || !slices.Contains([]string{"planned", "allow-data-loss", "json", "litestream"}, flag.Name)
 			})
 			if !foreground {
-				if p, err := sqlite.Promote(cmd.Context(), args[0], planned); err == nil {
+				if p, err := sqlite.Promote(cmd.Context(), args[0], request); err == nil {
 					if err := printResult(env, asJSON, p, printPromotion); err != nil || p.Silence == "" {
 						return err
 					}
@@ -174,14 +173,16 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 			if err != nil {
 				return err
 			}
-			return sqliteError(sqlite.PromoteStopped(cmd.Context(), o, planned, func(p sqlite.Promotion) {
+			return sqliteError(sqlite.PromoteStopped(cmd.Context(), o, request, func(p sqlite.Promotion) {
 				_ = printResult(env, asJSON, p, printPromotion)
 				o.Log.Info("no follow process was running, so this command keeps replicating until it is stopped")
 			}))
 		},
 	}
 	f.registerService(cmd)
-	cmd.Flags().BoolVar(&planned, "planned", false, "fail unless the old primary hands over every commit")
+	cmd.Flags().BoolVar(&request.Planned, "planned", false, "fail unless the old primary hands over every commit")
+	cmd.Flags().BoolVar(&request.AllowDataLoss, "allow-data-loss", false, "give up the commits that this host may lack; power the old primary off first")
+	cmd.MarkFlagsMutuallyExclusive("planned", "allow-data-loss")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -191,6 +192,11 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 	switch host := termtext.Clean(p.OldHost); {
 	case p.Sealed:
 		fmt.Fprintf(w, "Nothing was lost: %s uploaded every commit and sealed its file.\n", host)
+	case p.Synchronous:
+		fmt.Fprintf(w, "Every acknowledged commit of the application on %s was kept. The last commits of other programs may be only in its file.\n", host)
+		if !p.Fenced {
+			fmt.Fprintln(w, "That application can commit nothing more, but may still answer reads: make sure that it is stopped.")
+		}
 	case p.Lossless:
 		fmt.Fprintf(w, "%s stopped and uploaded every commit. Its file was not sealed, so anything written there since is missing.\n", host)
 	default:
@@ -206,7 +212,7 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 	if !p.Supervised {
 		fmt.Fprintln(w, "This host runs without --exec: start the application now.")
 	}
-	fmt.Fprintln(w, "New commits are protected once `holdfast sqlite status` says healthy.")
+	fmt.Fprintln(w, "New commits are backed up once `holdfast sqlite status` says healthy.")
 }
 
 func newSQLiteRestoreCmd(env Env) *cobra.Command {
@@ -345,17 +351,25 @@ func printSQLiteHosts(w io.Writer, s replica.Status) {
 		switch {
 		case i == 0:
 			verdict = "-"
-		case h.Ready && h.Promises:
-			verdict = "yes, and promises in a bucket outage"
+		case h.Ready && h.Synchronous:
+			verdict = "yes, commits wait for it"
 		case h.Ready:
-			verdict = "yes"
+			verdict = "yes, but it may lack the last commits (--async)"
+		case h.Synchronous:
+			verdict += "; commits wait for it"
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%s\n", termtext.Clean(h.Host), termtext.Clean(h.Role), h.Epoch, h.TXID, termtext.Clean(verdict))
 	}
 	_ = table.Flush()
-	if s.FailoverReady {
+	if s.Ungated > 0 && s.Unprotected == "" {
+		fmt.Fprintf(w, "\nOther programs have committed without waiting for the standby (%d seen). `holdfast sqlite exec` makes them wait.\n", s.Ungated)
+	}
+	switch {
+	case s.FailoverLossy:
+		fmt.Fprintln(w, "\nFailover: ready (asynchronous: it may lose the last commits)")
+	case s.FailoverReady:
 		fmt.Fprintln(w, "\nFailover: ready")
-	} else {
+	default:
 		fmt.Fprintln(w, "\nFailover: not ready:", termtext.Clean(s.FailoverReason))
 	}
 }

@@ -53,9 +53,11 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
 	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
-	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "stop the application when the bucket is unreachable this long, or never if 0; a failover waits as long")
+	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "stop the application when it has neither the bucket nor a standby for this long, or never if 0; more also slows a failover")
 	flags.DurationVar(&f.StopTimeout, "stop-timeout", host.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")
+	flags.StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach this one (default: $HOLDFAST_PEER_ADDRESS, or each of its addresses)")
+	flags.BoolVar(&f.Async, "async", false, "let commits wait for no standby, and take over even if that loses some; give it on every host")
 	flags.StringVar(&f.notifyFile, "notify", "", notifyFileUsage)
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics and /sync; required unless --listen is on loopback")
 }
@@ -78,6 +80,7 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 		priority.LockProgram()
 		f.Precede = priority.Precede
 	}
+	f.PeerAddress = cmp.Or(f.PeerAddress, env.Getenv("HOLDFAST_PEER_ADDRESS"))
 	if err := f.checkPeerAddress(); err != nil {
 		return o, err
 	}
@@ -118,9 +121,6 @@ func (f *sqliteFlags) checkHealthURL() error {
 func (f *sqliteFlags) checkPeerAddress() error {
 	if f.PeerAddress == "" {
 		return nil
-	}
-	if f.Listen == "" || f.tokenFile == "" {
-		return errors.New("--peer-address needs --listen, and a --token-file with the same token on every host")
 	}
 	u, err := url.Parse("http://" + f.PeerAddress)
 	if err == nil {

@@ -113,7 +113,7 @@ func (n *node) takeRole(ctx context.Context, lapses int) error {
 		n.Stretched = max(n.Stretched, n.Fitted)
 	}
 	if n.Stretched > n.FenceAfter {
-		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer; consider --peer-address", "fence_after", n.Stretched)
+		n.Log.Warn("the bucket is too slow for the default lease, so a failover will take longer", "fence_after", n.Stretched)
 	}
 	return n.replicateAfter(ctx, h)
 }

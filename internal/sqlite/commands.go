@@ -100,7 +100,7 @@ func (n *node) sync(ctx context.Context, timeout time.Duration) (Synced, error) 
 	return Synced{at, time.Since(began).Seconds()}, err
 }
 
-// addCommands adds the routes of Sync and Reload to the control socket.
+// addCommands adds the routes of Sync, Exec and Reload to the control socket.
 func (n *node) addCommands(control *http.ServeMux) {
 	control.HandleFunc("POST "+syncRoute, func(w http.ResponseWriter, r *http.Request) {
 		var request syncRequest
@@ -111,6 +111,7 @@ func (n *node) addCommands(control *http.ServeMux) {
 		}
 		_ = json.NewEncoder(w).Encode(syncReply{synced, failureOf(err)})
 	})
+	control.HandleFunc("POST "+execRoute, n.serveExec)
 	control.HandleFunc("POST "+reloadRoute, func(w http.ResponseWriter, r *http.Request) {
 		began := time.Now()
 		restarted, err := n.Reload(r.Context())

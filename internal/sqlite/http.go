@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -15,27 +14,17 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
+	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 )
 
-// serve opens the control socket and the monitoring port, and logs alarms.
+// serve opens the control socket, the monitoring port and the link, and logs alarms.
 func (n *node) serve(ctx context.Context) (stop func(), err error) {
-	stopMonitoring := func() {}
-	if n.options.Listen != "" {
-		address, err := net.ResolveTCPAddr("tcp", n.options.Listen)
-		if err != nil {
-			return nil, errkind.Invalid("--listen: %w; write it like 127.0.0.1:7481", err)
-		}
-		if !address.IP.IsLoopback() && n.Token == "" {
-			return nil, errkind.Invalid("--listen %s is not a loopback address, so it needs --token-file", n.options.Listen)
-		}
-		if stopMonitoring, err = serveHTTP(ctx, address.String(), n.monitoringRoutes()); err != nil {
-			return nil, err
-		}
+	stopPorts, err := n.servePorts(ctx)
+	if err != nil {
+		return nil, err
 	}
 	control := http.NewServeMux()
 	control.HandleFunc("POST /promote", func(w http.ResponseWriter, r *http.Request) {
@@ -52,27 +41,14 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 	n.addCommands(control)
 	stopControl, err := n.Dir.ServeControl(ctx, control)
 	if err != nil {
-		stopMonitoring()
+		stopPorts()
 		return nil, fmt.Errorf("create the control file: %w", err)
 	}
 	stopLog := routine.Background(ctx, n.logAlarms)
-	return func() { stopLog(); stopControl(); stopMonitoring() }, nil
+	return func() { stopLog(); stopControl(); stopPorts() }, nil
 }
 
-func serveHTTP(ctx context.Context, address string, routes http.Handler) (stop func(), err error) {
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
-	if err != nil {
-		return nil, err
-	}
-	server := routine.NewServer(routes)
-	go func() { _ = server.Serve(listener) }()
-	return func() {
-		routine.StopServer(ctx, server)
-		_ = listener.Close() // Serve may not have begun
-	}, nil
-}
-
-func (n *node) monitoringRoutes() http.Handler {
+func (n *node) monitoringRoutes(links http.Handler) http.Handler {
 	authorized := func(r *http.Request) bool {
 		return n.Token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+n.Token)) == 1
 	}
@@ -94,9 +70,7 @@ func (n *node) monitoringRoutes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/health", probe((*health.Health).Healthy))
 	mux.Handle("/primary", probe(func(h *health.Health) bool { return h.Writable }))
-	if n.PeerAddress != "" {
-		mux.HandleFunc("POST "+promise.Route, promise.Handler(n.AnswerPromise))
-	}
+	mux.Handle("GET "+link.Route, links)
 	private := func(serve http.HandlerFunc) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			if !authorized(r) {
@@ -122,6 +96,7 @@ func (n *node) collect(out chan<- prometheus.Metric) {
 	gauge("healthy", "1 if /health returns 200.", flag[h.Healthy()])
 	gauge("primary", "1 if this host accepts writes.", flag[h.Writable])
 	gauge("failover_ready", "On a primary, 1 if a standby would take over by itself. On a standby, 1 if it would.", flag[h.FailoverReady])
+	gauge("synchronous", "On a primary, 1 if commits wait for a standby. On a standby, 1 if they wait for this one.", flag[h.Synchronous])
 	gauge("epoch", "The epoch that this host writes or follows.", float64(h.Epoch))
 	gauge("txid", "The last transaction read back from the bucket, or applied to the standby.", float64(h.TXID))
 	gauge("lag_seconds", "How far the bucket is behind the primary, or the standby behind the bucket.", h.Lag)

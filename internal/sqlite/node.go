@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -140,8 +141,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	}
 	n.SealAtStart(ctx)
 	defer n.StampAtExit()
-	n.Observer = failover.NewObserver(n.Replica, n.Clock, n.Identity(), n.FenceAfter)
-	n.ReportHealth(health.Starting)
+	n.prepareRoles(n.Dir.Path(statedir.CommitLogDir))
 	n.Notices = n.NewNotifications()
 	stop, err := n.serve(ctx)
 	if err != nil {
@@ -161,6 +161,14 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 	err = role(n)
 	n.Notices.TellCrashLoop(ctx)
 	return err
+}
+
+// prepareRoles follows the lock of the state directory.
+func (n *node) prepareRoles(commitLog string) {
+	n.Observer = failover.NewObserver(n.Replica, n.Clock, n.Dir.Node, n.FenceAfter)
+	n.Receiver = stream.NewReceiver(commitLog, n.Clock)
+	n.Newcomer.Store(n.Dir.Role == "")
+	n.ReportHealth(health.Starting)
 }
 
 // checkGuard says at the start what could keep the application running without a lease.

@@ -21,15 +21,18 @@ import (
 // Promotion is the outcome of a promotion.
 type Promotion = failover.Promotion
 
+// PromotionRequest says what a promotion may lose.
+type PromotionRequest = standby.Request
+
 // Promote asks the process that follows into path to become the primary.
-func Promote(ctx context.Context, path string, planned bool) (Promotion, error) {
+func Promote(ctx context.Context, path string, request PromotionRequest) (Promotion, error) {
 	began := time.Now()
 	path, err := layout.Resolve(path)
 	if err != nil {
 		return Promotion{}, err
 	}
 	var reply standby.Reply
-	switch err = statedir.CallControl(ctx, path, "/promote", standby.Request{Planned: planned}, &reply); {
+	switch err = statedir.CallControl(ctx, path, "/promote", request, &reply); {
 	case errors.Is(err, statedir.ErrNotRunning), errors.Is(err, errkind.ErrRefused):
 	case errors.Is(err, fs.ErrPermission):
 		err = errkind.Invalid("%w: run as the user of `holdfast sqlite follow`", err)
@@ -45,7 +48,7 @@ func Promote(ctx context.Context, path string, planned bool) (Promotion, error) 
 }
 
 // PromoteStopped promotes a standby whose process is not running, calls done, and continues as Replicate does.
-func PromoteStopped(ctx context.Context, o Options, planned bool, done func(Promotion)) error {
+func PromoteStopped(ctx context.Context, o Options, request PromotionRequest, done func(Promotion)) error {
 	began := time.Now()
 	return run(ctx, o, func(n *node) error {
 		if n.Dir.Role != replica.RoleStandby {
@@ -53,7 +56,8 @@ func PromoteStopped(ctx context.Context, o Options, planned bool, done func(Prom
 		}
 		s := standby.New(n.Host)
 		defer s.Close()
-		e, result, err := s.Promote(ctx, standby.Request{Planned: planned, Replaces: n.Dir.Position.Epoch})
+		request.Replaces = n.Dir.Position.Epoch
+		e, result, err := s.Promote(ctx, request)
 		if err != nil {
 			return err
 		}

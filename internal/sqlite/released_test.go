@@ -2,9 +2,9 @@ package sqlite
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
@@ -20,7 +20,9 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("promotion-reply", reflect.TypeFor[standby.Reply]())
 	s.Add("report", reflect.TypeFor[replica.Report]())
 	s.Add("notifier", reflect.TypeFor[replica.Notifier]())
-	s.Add("promise-request", reflect.TypeFor[promise.Request]())
+	s.Add("standby", reflect.TypeFor[replica.Standby]())
+	// Nothing stored this request. A primary of 1.0 that gets no answer to it needs the bucket for its lease.
+	retired := []string{"promise-request.member string", "promise-request.epoch uint64", "promise-request.nonce string", "promise-request.mac[] uint8"}
 	states := released.Values("heartbeat.state", replica.Starting, replica.Running, replica.Stopping, replica.Stopped)
-	released.Keeps(t, "fields/sqlite.txt", append(s.Fields, states...))
+	released.Keeps(t, "fields/sqlite.txt", slices.Concat(s.Fields, states, retired))
 }

@@ -84,9 +84,12 @@ func (n *node) restoreAndTakeOver(ctx context.Context, h replica.History) error 
 	if err := n.RequireDown(ctx, h.Newest); err != nil {
 		return err
 	}
+	if err := n.requireRightToRestore(ctx, h); err != nil {
+		return err
+	}
 	s := standby.New(n.Host)
 	defer s.Close()
-	e, result, err := s.Promote(ctx, standby.Request{})
+	e, result, err := s.Promote(ctx, standby.Request{AtStart: true})
 	if err != nil {
 		return err
 	}
@@ -114,6 +117,9 @@ func (n *node) replicateFile(ctx context.Context, h replica.History) error {
 		return host.ErrChanged
 	}
 	if err := n.requireNewest(ctx, v, e, latest); err != nil {
+		return err
+	}
+	if err := n.requireFileMayLead(ctx, h); err != nil {
 		return err
 	}
 	c := h.Current

@@ -64,9 +64,9 @@ func recurring(r notify.Rule) notify.Rule {
 }
 
 var rules = notify.Rules{
-	replica.AlarmBucket: recurring(rule(notify.Critical, "New commits exist only on the primary's disk.",
+	replica.AlarmBucket: recurring(rule(notify.Critical, "New commits are not backed up. They exist only on the primary's disk, and on that of a synchronous standby.",
 		"Check the network, the credentials and the store's status page. Uploads resume by themselves.")),
-	replica.AlarmLag: rule(notify.Critical, "The latest commits exist only on the primary's disk, and a failover would lose them.",
+	replica.AlarmLag: rule(notify.Critical, "The latest commits are not backed up. They exist only on the primary's disk, and on that of a synchronous standby.",
 		"Fix the cause in the message, and check with `holdfast sqlite status`.", replica.AlarmUnwritable),
 	replica.AlarmUnrestorable: rule(notify.Critical, "A restore may fail, so the hosts' files may be the only copies.",
 		"Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself."),
@@ -115,7 +115,7 @@ func primaryChange(p failover.Promotion, host string) notify.Fault {
 	f := notify.Fault{Key: fmt.Sprint(kindPrimaryChanged, "/", p.Epoch), Kind: kindPrimaryChanged, Node: host, Event: true,
 		Text:     fmt.Sprintf("%s replaced %s as the primary, in epoch %d", host, p.OldHost, p.Epoch),
 		Severity: notify.Info, Meaning: "Nothing was lost.", Action: "If nobody planned this, read the old primary's log."}
-	if p.Lossless && p.Crashed.IsZero() && !p.Last.Resigned {
+	if p.Lossless && !p.Synchronous && p.Crashed.IsZero() && !p.Last.Resigned {
 		f.Planned = plannedDeploy
 	}
 	if !p.Crashed.IsZero() {
@@ -127,6 +127,10 @@ func primaryChange(p failover.Promotion, host string) notify.Fault {
 	}
 	switch {
 	case p.Sealed:
+	case p.Synchronous:
+		f.Severity = notify.Warning
+		f.Meaning = "Every acknowledged commit of the application was kept. The last commits of other programs, such as a cron job without `holdfast sqlite exec`, may be only in the file on " + p.OldHost + "."
+		f.Action = "Find out why " + p.OldHost + " failed, and start it again. It rejoins by itself, and keeps its file as DB.old-TIME."
 	case p.Lossless:
 		f.Meaning = p.OldHost + " uploaded every commit before it stopped. Its file was not sealed, so anything written there since is missing."
 	case p.Last.OtherWriter && p.Parent.TXID >= p.Last.TXID:
@@ -170,7 +174,7 @@ func interruption(host string, i Interruption) notify.Fault {
 	f.Key, f.Event = fmt.Sprint(kindInterrupted, "/", i.Began.Unix()), true
 	if i.Resumed {
 		f.Severity, f.Meaning = notify.Warning, "Nothing was lost, and the application serves again."
-		f.Action = "Check the store's status page. With standbys, --peer-address keeps the application running while the bucket stalls."
+		f.Action = "Check the store's status page. A synchronous standby keeps the application running while the bucket stalls."
 	}
 	return f
 }

@@ -26,7 +26,7 @@ type situation struct {
 	inRole    time.Duration // in this role and epoch
 	writable  time.Duration // without a break
 	noBucket  time.Duration // since the bucket last answered
-	asked     bool          // the primary has just asked for a promise
+	asked     bool          // the primary has just sent on the link
 	askedOnce bool          // it has done so at some time
 	deploying bool          // this host became the primary as planned within deployLimit
 	resuming  bool          // a bucket outage ended within resumeGrace

@@ -43,7 +43,7 @@ func NewLease(clock failover.Clock, maxPause time.Duration) *Lease {
 	return l
 }
 
-// Renew moves the end of the lease, and resumes a paused application. The caller has seen that there is no claim.
+// Renew moves the end of the lease, and resumes a paused application. The caller has proof that no other host has taken over.
 func (l *Lease) Renew(until failover.Instant) {
 	l.change(func(now failover.Instant) {
 		l.until = max(l.until, until)
@@ -51,15 +51,6 @@ func (l *Lease) Renew(until failover.Instant) {
 			l.pause.Ended = now
 			l.resumes++
 			l.Changed.Send()
-		}
-	})
-}
-
-// Extend moves the end of a lease that has not expired.
-func (l *Lease) Extend(until failover.Instant) {
-	l.change(func(failover.Instant) {
-		if !l.pause.Lasts() {
-			l.until = max(l.until, until)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -53,19 +54,15 @@ func NewProcess(pid int, kill func(), app Guarded) *Process {
 	return p
 }
 
-// StartApplication starts the application.
-func StartApplication(spec guard.Spec) (*Process, error) {
-	app, err := guard.Start(spec)
-	if err != nil {
-		return nil, err
-	}
+// ForApplication stands for an application that has started.
+func ForApplication(app *guard.Application) *Process {
 	p := &Process{PID: app.PID, exited: make(chan struct{}), guarded: app}
 	p.end = func(ctx context.Context, grace time.Duration) { p.Survived = !app.Stop(ctx, grace) }
 	go func() {
 		p.Err = app.Wait()
 		close(p.exited)
 	}()
-	return p, nil
+	return p
 }
 
 // StartHelper starts a helper such as Litestream. The shell that guards it inherits lock.
@@ -80,7 +77,18 @@ func StartHelper(cmd *exec.Cmd, lock *os.File) (*Process, error) {
 		return nil, err
 	}
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}, time.Second
-	if err := cmd.Start(); err != nil {
+	p, started := &Process{exited: make(chan struct{})}, make(chan error)
+	go func() {
+		runtime.LockOSThread() // the parent-death signal follows the end of the thread, and package gate ends threads
+		defer runtime.UnlockOSThread()
+		err := cmd.Start()
+		started <- err
+		if err == nil {
+			p.Err = cmd.Wait()
+			close(p.exited)
+		}
+	}()
+	if err := <-started; err != nil {
 		_ = pipe.Close()
 		_ = shell.Wait()
 		return nil, err
@@ -89,7 +97,7 @@ func StartHelper(cmd *exec.Cmd, lock *os.File) (*Process, error) {
 	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
 		priority.Lower(cmd.Process.Pid, levels.Initial)
 	}
-	p := &Process{PID: cmd.Process.Pid, exited: make(chan struct{})}
+	p.PID = cmd.Process.Pid
 	p.end = func(ctx context.Context, grace time.Duration) {
 		if grace <= 0 || !p.signalAndWait(ctx, syscall.SIGTERM, grace) {
 			p.signalAndWait(context.Background(), syscall.SIGKILL, 5*time.Second)
@@ -98,10 +106,6 @@ func StartHelper(cmd *exec.Cmd, lock *os.File) (*Process, error) {
 		fmt.Fprintln(pipe)
 		_ = shell.Wait()
 	}
-	go func() {
-		p.Err = cmd.Wait()
-		close(p.exited)
-	}()
 	return p, nil
 }
 

@@ -3,7 +3,6 @@ package dbfile
 import (
 	"context"
 	"database/sql"
-	"encoding/binary"
 	"errors"
 	"io"
 	"os"
@@ -122,10 +121,7 @@ func Sniff(path string) (bool, error) {
 	if err != nil {
 		return true, err
 	}
-	pageSize := int64(binary.BigEndian.Uint16(header[16:]))
-	if pageSize == 1 {
-		pageSize = 1 << 16
-	}
+	pageSize := pageSizeOf(header[:])
 	_, walErr := os.Stat(path + "-wal") // either of these completes the file
 	_, journalErr := os.Stat(path + "-journal")
 	if walErr != nil && journalErr != nil && info.Size() < pageSize*int64(be32(header[28:])) {

@@ -48,6 +48,7 @@ type DB struct {
 	marked Marker // the last Mark, with the highest revision seen since
 
 	revision atomic.Int64
+	ownPages [2]atomic.Uint32 // of the tables that holdfast and Litestream write to
 
 	indexMu sync.Mutex
 	index   *os.File // the -shm file
@@ -155,17 +156,24 @@ func (d *DB) Marker() (Marker, error) {
 // Revision returns the highest revision that was read or written so far. It never waits.
 func (d *DB) Revision() int64 { return d.revision.Load() }
 
+// IsOwnPage reports whether holdfast's or Litestream's commits write to a page. It never waits.
+func (d *DB) IsOwnPage(number uint32) bool {
+	return number == 1 || number == d.ownPages[0].Load() || number == d.ownPages[1].Load()
+}
+
 // readMarker also records the highest revision. The caller holds d.mu.
 func (d *DB) readMarker() (m Marker, err error) {
 	ctx := context.Background() // the driver discards a connection whose query was interrupted
-	var marked, counted bool
+	var marked, counted uint32
 	var checkpoints int64
-	err = d.conn.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE name = '_holdfast'), count(*) FILTER (WHERE name = '_litestream_seq')
+	err = d.conn.QueryRowContext(ctx, `SELECT coalesce(max(rootpage) FILTER (WHERE name = '_holdfast'), 0), coalesce(max(rootpage) FILTER (WHERE name = '_litestream_seq'), 0)
 		FROM sqlite_schema WHERE type = 'table'`).Scan(&marked, &counted)
-	if err == nil && marked {
+	d.ownPages[0].Store(marked)
+	d.ownPages[1].Store(counted)
+	if err == nil && marked > 0 {
 		err = d.conn.QueryRowContext(ctx, "SELECT database, epoch, revision FROM _holdfast").Scan(&m.Database, &m.Epoch, &m.Revision)
 	}
-	if err == nil && counted {
+	if err == nil && counted > 0 {
 		err = d.conn.QueryRowContext(ctx, "SELECT seq FROM _litestream_seq").Scan(&checkpoints)
 	}
 	m.Revision += checkpoints

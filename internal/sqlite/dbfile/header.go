@@ -32,6 +32,9 @@ func readVersions(f *os.File) (v versions) {
 	return v
 }
 
+// pageSizeOf reads a database header, in which 1 stands for 65536.
+func pageSizeOf(header []byte) int64 { return int64(header[16])<<8 | int64(header[17])<<16 }
+
 func hasMagic(page []byte) bool {
 	return len(page) >= headerSize && string(page[:16]) == "SQLite format 3\x00"
 }

@@ -2,11 +2,11 @@ package dbfile
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/superfly/ltx"
@@ -93,17 +93,24 @@ func truncateDurably(path string) error {
 
 // FirstIncrement returns an LTX file that turns the database from which a stamped file was copied into that file,
 // and from which Litestream continues at the start of the WAL. The caller must have called Mark and Pin.
-func (d *DB) FirstIncrement(s Stamp, txid uint64) ([]byte, error) {
+// changed are the other pages than the first in which the two differ, in order.
+func (d *DB) FirstIncrement(s Stamp, changed []uint32, txid uint64) ([]byte, error) {
 	wal, err := d.WAL()
 	if err != nil {
 		return nil, err
 	}
-	page := make([]byte, 1<<16) // only the header in the first page differs on a standby
-	if _, err := d.main.ReadAt(page[:min(int64(len(page)), s.Size)], 0); err != nil {
+	var header [headerSize]byte
+	if _, err := d.main.ReadAt(header[:], 0); err != nil {
 		return nil, err
 	}
-	if size := binary.BigEndian.Uint16(page[16:]); size != 1 {
-		page = page[:size]
+	size := pageSizeOf(header[:])
+	increment, err := d.encodePages(slices.Compact(append([]uint32{1}, changed...)), ltx.Header{ // the header in the first page differs on a standby
+		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: uint32(size), Commit: uint32(s.Size / size),
+		MinTXID: ltx.TXID(txid), MaxTXID: ltx.TXID(txid), Timestamp: time.Now().UnixMilli(),
+		WALOffset: walHeaderSize, WALSalt1: uint32(wal.Salt >> 32), WALSalt2: uint32(wal.Salt),
+	})
+	if err != nil {
+		return nil, err
 	}
 	// SQLite reuses a WAL only after it has written to the file, so this WAL has every commit since the stamp.
 	now, err := stampOf(d.main.Stat())
@@ -113,14 +120,10 @@ func (d *DB) FirstIncrement(s Stamp, txid uint64) ([]byte, error) {
 	if now != s {
 		return nil, errors.New("another program has written to the file since the promotion or the last stop")
 	}
-	return encodePage(page, ltx.Header{
-		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: uint32(len(page)), Commit: uint32(s.Size / int64(len(page))),
-		MinTXID: ltx.TXID(txid), MaxTXID: ltx.TXID(txid), Timestamp: time.Now().UnixMilli(),
-		WALOffset: walHeaderSize, WALSalt1: uint32(wal.Salt >> 32), WALSalt2: uint32(wal.Salt),
-	})
+	return increment, nil
 }
 
-func encodePage(page []byte, h ltx.Header) ([]byte, error) {
+func (d *DB) encodePages(numbers []uint32, h ltx.Header) ([]byte, error) {
 	var file bytes.Buffer
 	enc, err := ltx.NewEncoder(&file)
 	if err != nil {
@@ -129,8 +132,17 @@ func encodePage(page []byte, h ltx.Header) ([]byte, error) {
 	if err := enc.EncodeHeader(h); err != nil {
 		return nil, err
 	}
-	if err := enc.EncodePage(ltx.PageHeader{Pgno: 1}, page); err != nil {
-		return nil, err
+	page := make([]byte, h.PageSize)
+	for _, number := range numbers {
+		if number > h.Commit || number == h.LockPgno() {
+			continue
+		}
+		if _, err := d.main.ReadAt(page, int64(number-1)*int64(h.PageSize)); err != nil {
+			return nil, err
+		}
+		if err := enc.EncodePage(ltx.PageHeader{Pgno: number}, page); err != nil {
+			return nil, err
+		}
 	}
 	err = enc.Close()
 	return file.Bytes(), err

@@ -61,6 +61,20 @@ func (d *DB) CheckOverwritten() {
 	}
 }
 
+// IsOverwrittenNow is CheckOverwritten and Overwritten. It is cheap enough for each commit.
+func (d *DB) IsOverwrittenNow() bool {
+	d.watchMu.Lock()
+	last := d.last.info
+	d.watchMu.Unlock()
+	if last == nil {
+		return d.Overwritten()
+	}
+	if now, err := d.main.Stat(); err == nil && (now.Size() != last.Size() || !now.ModTime().Equal(last.ModTime())) {
+		d.CheckOverwritten()
+	}
+	return d.Overwritten()
+}
+
 // Overwritten reports whether CheckOverwritten has noticed a change.
 func (d *DB) Overwritten() bool { return d.overwritten.Load() }
 

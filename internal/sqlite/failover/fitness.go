@@ -8,14 +8,12 @@ type Fault int
 // The faults.
 const (
 	Fit          Fault = iota
-	CannotUpload       // although the bucket answers
 	CannotCommit       // the disk is full, read-only or stuck
 	FileLost           // the file was deleted, replaced or overwritten
 )
 
-// How long each fault must last. A handover after CannotUpload loses commits, so Litestream gets time for a restart.
-// CannotCommit leaves time for the report of a standby whose disk has filled too.
-var patience = map[Fault]time.Duration{CannotUpload: 15 * time.Second, CannotCommit: 3 * time.Second, FileLost: time.Second / 2}
+// How long each fault must last. CannotCommit leaves time for the report of a standby whose disk has filled too.
+var patience = map[Fault]time.Duration{CannotCommit: 3 * time.Second, FileLost: time.Second / 2}
 
 // Fitness decides when a primary gives up its role. The zero Fitness is fit.
 type Fitness struct {
@@ -35,7 +33,7 @@ func (f *Fitness) lasting(now Instant) bool {
 }
 
 // Unwritable reports whether commits fail or go nowhere.
-func (f *Fitness) Unwritable(now Instant) bool { return f.fault >= CannotCommit && f.lasting(now) }
+func (f *Fitness) Unwritable(now Instant) bool { return f.lasting(now) }
 
 // Resign reports whether the primary must stop. Without a standby it keeps serving what
 // it can, unless its file is lost: then a restore on the same host is better than waiting.

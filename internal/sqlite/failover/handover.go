@@ -9,7 +9,7 @@ type Verdict int
 const (
 	Waiting  Verdict = iota
 	Safe             // the old application has stopped, or its lease has ended
-	Unproven         // the old primary does not answer, and has no lease or gets it from other hosts
+	Unproven         // the old primary does not answer, and has no lease
 )
 
 // Handover judges the old primary after a claim. Every report must have been requested after the claim was stored.
@@ -19,8 +19,6 @@ type Handover struct {
 	Patience time.Duration // for a primary that seemed alive to answer
 	Timeout  time.Duration // for the next sign of life from one that is stopping
 	Limit    time.Duration // for all of that
-	Promised Instant       // promises may have renewed the lease until then; see Standing
-	Excluded bool          // and may still do so
 
 	active Instant // the last sign of life, plus Timeout
 	begun  bool
@@ -46,11 +44,11 @@ func (h *Handover) Step(r Report, now Instant) Verdict {
 		return Safe
 	case r.Stopped:
 		return Unproven
-	case r.Lease > 0 && now < max(expiry(renewed, r.Lease), expiry(h.Promised, r.pace())):
+	case r.Lease > 0 && now < expiry(renewed, r.Lease):
 		return Waiting
 	case now < min(max(h.Claimed+h.Patience, h.active), h.Claimed+h.Limit):
 		return Waiting
-	case r.Lease > 0 && !h.Excluded:
+	case r.Lease > 0:
 		return Safe
 	}
 	return Unproven

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,9 +14,8 @@ type Clock func() Instant
 
 // Holder is what runs under a lease.
 type Holder interface {
-	// Renew follows a look that found no claim, and Extend a round of promises. The application must have stopped by until.
+	// Renew follows a proof that no other host has taken over. The application must have stopped by until.
 	Renew(until Instant)
-	Extend(until Instant)
 	Shorten(until Instant)
 }
 
@@ -26,7 +24,6 @@ type Keeper struct {
 	Replica *replica.Replica
 	Clock   Clock
 	Lease   time.Duration // with standbys; 0 without a lease
-	Member  string        // this host's name in rosters, if it accepts promises
 	Holder  Holder
 
 	mu          sync.Mutex
@@ -41,8 +38,6 @@ type Keeper struct {
 	countsFrom  Instant // the start of the lease without promises
 	storedUsual float64 // UsualLease of the last heartbeat that was stored
 	speed       Speed
-	roster      Roster
-	stored      bool // the confirmed roster is the newest one in the bucket
 }
 
 func (k *Keeper) update(change func()) {
@@ -54,10 +49,7 @@ func (k *Keeper) update(change func()) {
 // Enter moves the heartbeats to e, for good, and looks for claims. The application may start if there is none.
 // alone selects LongLease, which only Join ends. No heartbeat of e may have named a shorter lease then, because it could still arrive.
 func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, alone bool, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
-	k.update(func() {
-		k.epoch, k.renewed, k.stored, k.alone, k.joined = e, 0, false, alone, false
-		k.roster.Reset()
-	})
+	k.update(func() { k.epoch, k.renewed, k.alone, k.joined = e, 0, alone, false })
 	if err := k.Replica.AwaitHeartbeat(ctx, e.Number); err != nil {
 		return nil, err
 	}
@@ -152,12 +144,14 @@ func (k *Keeper) lease() time.Duration {
 
 // describe adds the terms of the lease to a heartbeat. The caller holds k.mu.
 func (k *Keeper) describe(beat *replica.Heartbeat) {
-	beat.FenceAfter, beat.UsualLease, beat.Renewal, beat.Promises = k.lease().Seconds(), 0, k.Lease > 0, nil
+	var link replica.Link
+	if beat.Link != nil {
+		link = *beat.Link
+	}
+	link.Lease = k.lease().Seconds()
+	beat.Link, beat.FenceAfter, beat.UsualLease, beat.Renewal, beat.Promises = &link, 0, 0, k.Lease > 0, nil
 	if k.alone {
 		beat.UsualLease = k.Lease.Seconds()
-	}
-	if k.Member != "" { // earlier releases know no promises, and leave a primary without a lease alone
-		beat.FenceAfter, beat.Promises = 0, &replica.Promises{Lease: k.lease().Seconds(), Primary: k.Member, Roster: k.roster.Members()}
 	}
 }
 
@@ -167,8 +161,9 @@ func (k *Keeper) InForce() (lease time.Duration) {
 	return lease
 }
 
-// Published returns a heartbeat that has only the terms of the lease. It is long until the standbys can read that it is not.
-func (k *Keeper) Published() (beat replica.Heartbeat) {
+// Published returns a heartbeat that has only the link and the terms of the lease. It is long until the standbys can read that it is not.
+func (k *Keeper) Published(link *replica.Link) (beat replica.Heartbeat) {
+	beat.Link = link
 	k.update(func() {
 		k.describe(&beat)
 		beat.UsualLease = k.storedUsual
@@ -225,58 +220,4 @@ func (k *Keeper) renew(began, from Instant) {
 	if k.alone && k.joined {
 		k.shorten()
 	}
-}
-
-// Promised records a promise that was requested at asked.
-func (k *Keeper) Promised(host string, asked Instant) {
-	k.update(func() {
-		if from, ok := k.roster.Promised(host, asked); ok {
-			k.Holder.Extend(from + k.Lease)
-		}
-	})
-}
-
-// Declined records a TakingOver that was requested at asked. Every further commit would be lost in that
-// takeover, so the primary gives up the time that promises have added. It keeps time for one more renewal.
-func (k *Keeper) Declined(host string, asked Instant) {
-	k.update(func() {
-		if k.roster.Declined(host, asked) {
-			k.Holder.Shorten(max(k.countsFrom+k.lease(), asked+RenewalPeriod(k.Lease)))
-		}
-	})
-}
-
-// Roster returns the hosts on whose promises the lease can rest.
-func (k *Keeper) Roster() (hosts []string) {
-	k.update(func() { hosts = k.roster.Members() })
-	return hosts
-}
-
-// Forget records that a host has stopped, and promises no more.
-func (k *Keeper) Forget(host string) { k.update(func() { k.roster.Forget(host) }) }
-
-// UpdateRoster stores the hosts that promise, if they have changed. It reports whether it did.
-func (k *Keeper) UpdateRoster(ctx context.Context) bool {
-	var hosts []string
-	var due bool
-	k.update(func() {
-		// Before the first renewal, a claimant may still look at the previous epoch's roster.
-		hosts = k.roster.Wanted(k.Clock(), k.Lease)
-		if due = k.renewed > 0 && (!k.stored || !slices.Equal(hosts, k.roster.Members())); due {
-			k.stored = false
-			k.roster.Announce(hosts)
-		}
-	})
-	// An epoch lives within one boot, so this host's clock orders its rosters.
-	if !due || k.Replica.WriteRoster(ctx, k.epoch.Number, k.Clock(), hosts) != nil {
-		return false
-	}
-	if successor, err := k.Replica.Successor(ctx, k.epoch); err != nil || successor != nil {
-		return false
-	}
-	k.update(func() {
-		k.stored = true
-		k.roster.Confirm(hosts)
-	})
-	return true
 }

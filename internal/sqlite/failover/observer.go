@@ -16,59 +16,24 @@ type Observer struct {
 	replica *replica.Replica
 	clock   Clock
 	name    string
-	member  string
 
-	mu        sync.Mutex
-	watch     Watch
-	promiser  Promiser
-	replacing bool              // it has claimed because the primary is silent
-	beat      replica.Heartbeat // of the last sighting's writer
-	barred    string            // the stamp of a heartbeat whose epoch has a roster without this host
+	mu    sync.Mutex
+	watch Watch
+	beat  replica.Heartbeat // of the last sighting's writer
 }
 
-// NewObserver returns the observer of the host that self describes.
-func NewObserver(r *replica.Replica, clock Clock, self replica.Report, lease time.Duration) *Observer {
-	return &Observer{replica: r, clock: clock, name: self.Node, member: self.Member(), watch: Watch{Lease: lease}, promiser: Promiser{Last: clock()}}
+// NewObserver returns the observer of a node.
+func NewObserver(r *replica.Replica, clock Clock, node string, lease time.Duration) *Observer {
+	return &Observer{replica: r, clock: clock, name: node, watch: Watch{Lease: lease}}
 }
 
-// Promise answers the primary of epoch. A host that is not fit to take over promises until it claims.
-func (o *Observer) Promise(epoch uint64, fit bool) (a Answer) {
-	o.update(func(w *Watch) {
-		switch now := o.clock(); {
-		case epoch == w.last.Writer.Epoch && (o.replacing || fit && w.CutOff(now)):
-			a = TakingOver
-		case o.promiser.Promise(epoch, now):
-			a = Promised
-		}
-	})
-	return a
-}
-
-// Withhold stops the promises for the time of a claim.
-func (o *Observer) Withhold() (settle func()) {
-	o.update(func(w *Watch) {
-		o.promiser.Withhold()
-		o.replacing = w.Advice(o.clock()) == Claim
-	})
-	return func() {
-		o.update(func(*Watch) {
-			o.promiser.Settle()
-			o.replacing = false
-		})
-	}
-}
-
-// Started ends the promises to the primaries before epoch.
-func (o *Observer) Started(epoch uint64) { o.update(func(*Watch) { o.promiser.Started(epoch) }) }
-
-func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
-	stopped, excluded := h.State == replica.Stopped, h.Excludes(o.member)
-	o.update(func(*Watch) { excluded = excluded || o.barred == h.Stamp() })
+func reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
+	stopped := h.State == replica.Stopped
 	return Report{
 		Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Usual: replica.Seconds(h.UsualLease), Renewal: h.Renewal, Entering: h.Entering,
 		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete && !h.LeftWritable,
-		Resigned: h.Resigned, Excluded: excluded,
+		Resigned: h.Resigned,
 	}
 }
 
@@ -123,7 +88,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 		ctx, cancel := context.WithTimeout(ctx, w.RequestLimit())
 		defer cancel()
 		if beat, err := o.replica.Heartbeat(ctx, writer); err == nil {
-			s.Writer = o.reportOf(writer, beat)
+			s.Writer = reportOf(writer, beat)
 			o.saw(s, beat)
 		}
 		return writer
@@ -138,8 +103,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 	if err != nil {
 		return nil
 	}
-	o.Started(writer.Number)
-	s = Sighting{Writer: o.reportOf(writer, beat), Newest: h.Newest.Number}
+	s = Sighting{Writer: reportOf(writer, beat), Newest: h.Newest.Number}
 	if s.Newest != writer.Number {
 		claim, err := o.replica.Heartbeat(ctx, h.Newest)
 		if err != nil {
@@ -181,18 +145,6 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 		if beat, err = o.replica.Heartbeat(ctx, old); err != nil {
 			return beat, Waiting, err
 		}
-		if fenced := o.reportOf(old, beat).Fenced; beat.Promises != nil && h.Promised == 0 && !fenced {
-			roster, err := o.replica.Roster(ctx, old.Number)
-			if err != nil {
-				return beat, Waiting, err
-			}
-			o.update(func(*Watch) {
-				h.Promised, h.Excluded = Standing(roster, o.member, beat.Promises.Primary, o.promiser.Last, o.clock())
-				if h.Excluded { // the heartbeat may predate the roster, and further claims would only keep the others out
-					o.barred = beat.Stamp()
-				}
-			})
-		}
 		h.Timeout, h.Limit = beat.Timeout(), terms.Limit+replica.Seconds(beat.StopTimeout)
 		if first && beat.Alive() && terms.Patience != nil {
 			h.Patience = terms.Patience(beat)
@@ -201,7 +153,7 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 			answered = true
 			h.Answered(o.clock())
 		}
-		if v = h.Step(o.reportOf(old, beat), o.clock()); v != Waiting {
+		if v = h.Step(reportOf(old, beat), o.clock()); v != Waiting {
 			return beat, v, nil
 		}
 		pause := handoverPoll

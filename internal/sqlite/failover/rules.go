@@ -79,10 +79,9 @@ type Report struct {
 	Fenced   bool // and has stopped the application, or never started one
 	Complete bool // and has uploaded every commit, and left no file in which more can follow
 	Resigned bool // or could not, and leaves the role to a standby
-	Excluded bool // the primary seems to rely on the promises of other hosts
 }
 
-// pace is the lease from which the renewals and the promises take their timing.
+// pace is the lease from which the renewals take their timing.
 func (r Report) pace() time.Duration { return cmp.Or(r.Usual, r.Lease) }
 
 // Seen remembers when a heartbeat was first read. It was written before then.

@@ -39,7 +39,6 @@ type Watch struct {
 	probed   bool    // a write has succeeded since then
 	probedAt Instant
 	trusted  bool // the bucket has worked ever since the primary's last sign of life
-	steady   bool // and no look since then was slow
 }
 
 func (w *Watch) lease() time.Duration {
@@ -70,7 +69,6 @@ func (w *Watch) Saw(s Sighting, now Instant) {
 	case s.Newest != w.last.Newest || s.Claim != w.last.Claim, fresh && !w.last.Writer.Entering:
 		w.restart(now, w.trusted)
 	}
-	w.steady = fresh || w.steady && now-w.looked <= w.lease()/5
 	w.last, w.sighted, w.looked = s, true, now
 }
 
@@ -102,8 +100,6 @@ func (w *Watch) Advice(now Instant) Advice {
 		return Follow
 	case !r.Fenced && (r.Lease == 0 || r.Stopped): // nothing stops that application
 		return Follow
-	case !r.Fenced && r.Excluded:
-		return Follow
 	case r.Fenced && (r.Complete || r.Resigned) && w.last.Claim == "":
 		return Claim
 	case now-w.quiet < silence:
@@ -116,9 +112,4 @@ func (w *Watch) Advice(now Instant) Advice {
 		return Prepare
 	}
 	return Claim
-}
-
-// CutOff reports whether the bucket works for this host while the primary is silent, so that a claim is about to follow.
-func (w *Watch) CutOff(now Instant) bool {
-	return w.trusted && w.steady && now-w.looked <= w.lease()/5 && w.Advice(now) >= Prepare
 }

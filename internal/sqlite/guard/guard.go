@@ -13,6 +13,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -20,6 +22,7 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -59,12 +62,14 @@ type Spec struct {
 	Environ        []string
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
-	Lock           *os.File // stays open until every process has ended
+	Lock           *os.File   // stays open until every process has ended
+	Admit          gate.Admit // of the application's writes; nil for none
 }
 
 // Application is a command and all its descendants.
 type Application struct {
-	PID int
+	PID     int
+	Ungated error // why it runs without the gate that was asked for
 
 	guard   procfs.ProcStat
 	exited  chan struct{} // the command
@@ -93,11 +98,11 @@ func Start(s Spec) (*Application, error) {
 	cmd.Args[0] = "guard" // whoever kills holdfast by its name must miss this process
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Environ, s.Stdin, s.Stdout, s.Stderr
 	cmd.ExtraFiles, cmd.SysProcAttr, cmd.WaitDelay = []*os.File{ordersIn, eventsOut, s.Lock}, &syscall.SysProcAttr{Setsid: true}, time.Second
-	err = cmd.Start()
+	a := &Application{orders: orders, exited: make(chan struct{}), drained: make(chan struct{})}
+	err = a.startGuard(cmd, s.Admit)
 	if _ = eventsOut.Close(); err != nil {
 		return nil, errors.Join(err, orders.Close(), events.Close())
 	}
-	a := &Application{orders: orders, exited: make(chan struct{}), drained: make(chan struct{})}
 	a.guard.PID = cmd.Process.Pid
 	if p, err := procfs.NewProc(a.guard.PID); err == nil {
 		if stat, err := p.Stat(); err == nil {
@@ -132,6 +137,49 @@ func Start(s Spec) (*Application, error) {
 		close(a.exited)
 	}()
 	return a, nil
+}
+
+// startGuard starts the guard behind the gate. The guard keeps the listener open, so that no held write fails if holdfast is killed.
+func (a *Application) startGuard(cmd *exec.Cmd, admit gate.Admit) (err error) {
+	if admit == nil {
+		return cmd.Start()
+	}
+	var g *gate.Gate
+	a.Ungated = gate.Start(func(started *gate.Gate) {
+		cmd.ExtraFiles = append(cmd.ExtraFiles, started.Listener)
+		g, err = started, cmd.Start()
+	})
+	if a.Ungated != nil {
+		return cmd.Start()
+	}
+	if err != nil {
+		return errors.Join(err, g.Listener.Close())
+	}
+	go g.Serve(admit)
+	go func() {
+		<-a.drained
+		_ = g.Listener.Close()
+	}()
+	return nil
+}
+
+// Seeker returns a process that writes to one of the files with lseek and write, or 0. With pwrite, a descriptor stays at offset 0.
+func (a *Application) Seeker(isDatabase func(path string) bool) (pid int) {
+	for _, stat := range a.processes() {
+		descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", stat.PID)) // the pattern is valid
+		for _, descriptor := range descriptors {
+			if path, err := os.Readlink(descriptor); err != nil || !isDatabase(path) {
+				continue
+			}
+			var offset, flags int64
+			info, _ := os.ReadFile(strings.Replace(descriptor, "/fd/", "/fdinfo/", 1)) // it may have been closed
+			_, _ = fmt.Sscanf(string(info), "pos: %d\nflags: %o", &offset, &flags)
+			if offset > 0 && flags&unix.O_ACCMODE == unix.O_RDWR {
+				return stat.PID
+			}
+		}
+	}
+	return 0
 }
 
 // reap waits for the guard. If that was killed, its orphans are our children now.

@@ -19,6 +19,7 @@ const (
 	ordersFD = 3 + iota
 	eventsFD
 	lockFD
+	gateFD // if there is a gate
 
 	watchPeriod = 50 * time.Millisecond
 	pausePeriod = 250 * time.Millisecond // between two pauses, in case another program continues a process
@@ -31,7 +32,7 @@ func Serve(environ []string) error {
 	if unix.Fstat(ordersFD, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
 		return errors.New("only holdfast itself runs this command")
 	}
-	for fd := ordersFD; fd <= lockFD; fd++ {
+	for fd := ordersFD; fd <= gateFD; fd++ {
 		syscall.CloseOnExec(fd)
 	}
 	runtime.GOMAXPROCS(1)

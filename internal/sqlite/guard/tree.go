@@ -49,10 +49,18 @@ var (
 	elevates  = regexp.MustCompile(`(?:^|[;&|(]|\bexec)\s*(?:\S*/)?(sudo|su|doas|pkexec)\s`)
 )
 
+// Delegate returns a program in command that has another service start processes, or "".
+func Delegate(command string) string {
+	if m := delegates.FindStringSubmatch(command); m != nil {
+		return m[1]
+	}
+	return ""
+}
+
 // Gaps returns the ways in which a process of command could survive on this host.
 func Gaps(command string, environ []string) (gaps []string) {
-	if m := delegates.FindStringSubmatch(command); m != nil {
-		gaps = append(gaps, m[1]+" has another service start processes, which holdfast cannot stop: run the application itself in --exec")
+	if delegate := Delegate(command); delegate != "" {
+		gaps = append(gaps, delegate+" has another service start processes, which holdfast cannot stop: run the application itself in --exec")
 	}
 	if m := elevates.FindStringSubmatch(command); m != nil && os.Geteuid() != 0 {
 		gaps = append(gaps, "holdfast cannot stop processes that "+m[1]+" starts as another user: run holdfast as the application's user")

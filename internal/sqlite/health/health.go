@@ -24,6 +24,9 @@ type Health struct {
 	// On a primary, some standby would take over. On a standby, this one would.
 	FailoverReady  bool   `json:"failover_ready"`
 	FailoverReason string `json:"failover_ready_reason,omitempty"`
+	// Synchronous says on a primary that commits wait for a standby, and on a standby that they wait for this one.
+	Synchronous bool `json:"synchronous"`
+
 	// WaitingFor says why a host with a complete file and no alarm is not healthy yet.
 	WaitingFor string `json:"waiting_for,omitempty"`
 
@@ -31,6 +34,7 @@ type Health struct {
 	Writable  bool        `json:"-"`
 	Restoring bool        `json:"-"` // a standby downloads the whole database, and has met no error
 	Relayed   bool        `json:"-"` // a standby has raised bucket_unreachable for a primary that it hears
+	Spare     bool        `json:"-"` // only the primary's choice of another standby keeps this one from taking over
 	Looping   bool        `json:"-"` // the application keeps exiting
 	Primary   string      `json:"-"` // the host that a standby follows
 	Standbys  StandbyView `json:"-"` // of a primary

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -57,7 +56,10 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 		}
 		since, changed = time.Now(), ErrChanged
 	}
-	return cmp.Or(err, changed)
+	if err := cmp.Or(err, changed); err != nil {
+		return err
+	}
+	return n.RequireSilent(ctx, e, beat)
 }
 
 // Claim takes the next epoch and holds it until settle is called. Unless it
@@ -71,20 +73,15 @@ func (n *Host) Claim(ctx context.Context, h replica.History, database string) (e
 
 // ClaimAfterStop is Claim without the request that alerts a running primary.
 func (n *Host) ClaimAfterStop(ctx context.Context, h replica.History, database string) (e *replica.Epoch, settle func(), err error) {
-	promiseAgain := n.Observer.Withhold()
 	if e, err = n.Replica.Claim(ctx, h, database, n.Dir.Owner); err != nil {
-		promiseAgain()
 		return nil, nil, err
 	}
 	n.Claims++
 	release := n.Replica.HoldClaim(ctx, e)
 	return e, func() {
 		if release(); !e.Started.IsZero() {
-			n.Observer.Started(e.Number)
-			promiseAgain()
 			return
 		}
-		promiseAgain()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), replica.RequestTimeout)
 		defer cancel()
 		_ = n.Replica.Abandon(ctx, e) // otherwise the claim times out
@@ -130,16 +127,35 @@ func (n *Host) confirmEvidence(ctx context.Context, claim, current *replica.Epoc
 	if err != nil {
 		return err
 	}
-	if last, verdict, err := n.AwaitHandover(ctx, claim, writer, claimed, nil); err != nil {
+	last, _, err := n.AwaitHandover(ctx, claim, writer, claimed, nil)
+	if err != nil {
 		return err
-	} else if n.Automatic && last.Promises != nil && verdict != failover.Safe {
-		return fmt.Errorf("other hosts may still keep the application on %s running: if it is down, start this host once with `holdfast sqlite replicate`", writer.Host)
+	}
+	if writer.Instance != n.Dir.Owner.Instance {
+		if err := n.confirmSuccession(ctx, current, writer, last); err != nil {
+			return err
+		}
 	}
 	beat, err := n.Replica.Heartbeat(ctx, judged.Current)
 	if err == nil && (beat.Revision != judged.Beat.Revision || beat.TXID != judged.Beat.TXID || writer.Number > judged.Current.Number) {
 		err = ErrChanged
 	}
 	return err
+}
+
+// confirmSuccession repeats RequireFileMayLead after the claim, when the bucket's answer binds.
+func (n *Host) confirmSuccession(ctx context.Context, current, writer *replica.Epoch, last replica.Heartbeat) error {
+	s, err := n.ReadSuccession(ctx, writer, last)
+	if err != nil {
+		return err
+	}
+	switch err := n.RequireFileMayLead(ctx, current, s); {
+	case errors.Is(err, ErrAwaitsStandby), errors.Is(err, ErrLacksTail):
+		return ErrChanged
+	case err != nil:
+		return err
+	}
+	return n.AwaitLinkLease(ctx, s)
 }
 
 // AwaitHandover returns the last heartbeat of the epoch that claim has fenced.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -18,6 +19,9 @@ var ErrRoleEnded = errors.New("the primary has stopped")
 type Commands struct {
 	Sync   func(context.Context) (replica.Position, error)
 	Reload func(context.Context) error
+	Link   func(conn net.Conn, key string)
+	// Exec returns the function that admits the writes of a command, or nil if the primary is starting or stopping.
+	Exec func() func(net.Conn)
 }
 
 // Accept passes the commands on to c until stop is called.
@@ -54,4 +58,19 @@ func (n *Host) Reload(ctx context.Context) (restarted bool, err error) {
 		}
 	}
 	return false, fmt.Errorf("this host has no role yet (%s). It starts the installed version when it becomes the primary", n.CurrentHealth().FailoverReason)
+}
+
+// ServeLink hands another host's connection to the primary, if this host is that.
+func (n *Host) ServeLink(conn net.Conn, key string) {
+	if c := n.commands.Load(); c != nil {
+		c.Link(conn, key)
+	}
+}
+
+// ExecServer returns nil unless this host is the primary.
+func (n *Host) ExecServer() func(net.Conn) {
+	if c := n.commands.Load(); c != nil {
+		return c.Exec()
+	}
+	return nil
 }

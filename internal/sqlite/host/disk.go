@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/application"
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -36,6 +39,10 @@ type Disk interface {
 	// MoveAside removes the journals of a missing file.
 	MoveAside() error
 
+	// RecoveredEnd returns the last commit in the WAL of a database, by its name in a directory or by "".
+	RecoveredEnd(name string) dbfile.WALPosition
+	FlushWALs() error
+	TempFile() (*os.File, error)
 	OpenCopy(markUnready func()) StandbyCopy
 }
 
@@ -54,6 +61,10 @@ type StandbyCopy interface {
 	CheckReaders() error
 	Hold() error // locks readers out
 	Release()
+	// Missing returns what the copy, which has the bucket's state at end, lacks of a log.
+	Missing(ctx context.Context, log *commitlog.Contents, end replica.Point) (localfile.Tail, error)
+	// Replay applies that to the held copy. Only Bases and Close may follow.
+	Replay(ctx context.Context, tail localfile.Tail) error
 	// Bases returns the bases of the files that have one, by their names in a directory or by "".
 	// at is the position of the held copy.
 	Bases(at replica.Position) map[string]*localfile.Base
@@ -67,6 +78,8 @@ func (d LocalDisk) Present() bool { return d.Owner.Present(d.Force) }
 func (d LocalDisk) Inspect(ctx context.Context, e *plan.Evidence) error { return d.InspectAll(ctx, e) }
 
 func (d LocalDisk) CarryOut(ctx context.Context, r plan.Request) error { return d.CarryOutAll(ctx, r) }
+
+func (d LocalDisk) TempFile() (*os.File, error) { return d.Dir.TempFile() }
 
 func (d LocalDisk) CheckPrograms(ctx context.Context) error {
 	if _, err := exec.LookPath(d.Litestream); err != nil {

@@ -14,36 +14,42 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
 // Host is the one process that manages a database file or a directory: what all its roles share.
 type Host struct {
 	Settings
 	*localfile.Owner
-	Disk    Disk
-	Clock   failover.Clock
-	AskPeer promise.Transport
+	Disk  Disk
+	Clock failover.Clock
+
+	// These are set before the host takes a role.
+	Dial          link.Dialer
+	LinkKey       string
+	LinkAddresses []string
+	Receiver      *stream.Receiver
 
 	Observer *failover.Observer
 	Notices  *alerts.Notifications
 	Upstream Upstream
 
-	Joined atomic.Bool // the bucket holds this host's database, so the host may report itself
-	Fit    atomic.Bool // as a standby, it could take over when it last checked
+	Joined   atomic.Bool // the bucket holds this host's database, so the host may report itself
+	Newcomer atomic.Bool // it started without a database of its own, and has never seen a primary run
 
 	// Only the goroutine of the role uses these.
-	Claims         int           // made by this process
-	Stretched      time.Duration // the lease for a slow bucket; 0 otherwise
-	Fitted         time.Duration // the lease that the renewals of its last run would have needed
-	StoppedCleanly bool          // its last run as the primary ended with every commit in the bucket
+	Claims         int            // made by this process
+	Stretched      time.Duration  // the lease for a slow bucket; 0 otherwise
+	Fitted         time.Duration  // the lease that the renewals of its last run would have needed
+	ConsentAfter   *replica.Epoch // whose last commits a person has given up
+	StoppedCleanly bool           // its last run as the primary ended with every commit in the bucket
 
 	health   atomic.Pointer[func() health.Health] // of the current role
 	commands atomic.Pointer[Commands]             // nil unless it is the primary
-	asked    atomic.Int64                         // on clock, when the primary last asked for a promise; 0 if it never has
 	reported atomic.Bool                          // the bucket has its report as a standby
 	probe    DiskProbe
 	tidyNow  routine.Signal
@@ -63,7 +69,7 @@ func New(ctx context.Context, path string, access bucket.Options, settings Setti
 	if err != nil {
 		return nil, errkind.Invalid("%w", err)
 	}
-	n := &Host{Settings: settings, Owner: localfile.NewOwner(path, access, r, log), Clock: guard.Clock, AskPeer: promise.Post, tidyNow: routine.NewSignal()}
+	n := &Host{Settings: settings, Owner: localfile.NewOwner(path, access, r, log), Clock: guard.Clock, tidyNow: routine.NewSignal()}
 	n.Disk, n.MayOffload = LocalDisk{n}, n.Joined.Load
 	n.ReportStray = func(path string) { n.Notices.FoundStrayWrite(path) }
 	return n, nil
@@ -73,7 +79,7 @@ func New(ctx context.Context, path string, access bucket.Options, settings Setti
 func (n *Host) NewNotifications() *alerts.Notifications {
 	return alerts.New(n.Notify, alerts.Source{
 		Replica: n.Replica, Dir: n.Dir, Log: n.Log, MaxLag: n.MaxLag, Health: n.CurrentHealth, Joined: n.Joined.Load,
-		HearsPrimary: n.HearsPrimary, HeardPrimary: func() bool { return n.asked.Load() > 0 },
+		HearsPrimary: n.HearsPrimary, HeardPrimary: func() bool { return n.Receiver.State().Met },
 	})
 }
 

@@ -15,7 +15,7 @@ const ReportPoll = 250 * time.Millisecond
 
 // Identity is the part of this host's report that never changes.
 func (n *Host) Identity() replica.Report {
-	return replica.Report{Host: n.Dir.Owner.Host, Node: n.Dir.Owner.Node, Automatic: n.Automatic, Address: n.PeerAddress, Period: n.Timing().Report.Seconds()}
+	return replica.Report{Host: n.Dir.Owner.Host, Node: n.Dir.Owner.Node, Automatic: n.Automatic, Key: n.LinkKey, Async: n.Async, Period: n.Timing().Report.Seconds()}
 }
 
 // SendReports tells the bucket about this host: regularly while it is not the primary, and after each change.
@@ -38,7 +38,7 @@ func (n *Host) SendReports(ctx context.Context) {
 		h, r := n.CurrentHealth(), n.Identity()
 		r.Role, r.Position, r.Lag = h.Role, replica.Position{Epoch: h.Epoch, TXID: h.TXID}, h.Lag
 		if h.Role != replica.RolePrimary {
-			r.Blocker = h.FailoverReason
+			r.Blocker, r.Spare, r.Newcomer = h.FailoverReason, h.Spare, n.Newcomer.Load()
 		}
 		changed := r.Role != last.Role || r.Epoch != last.Epoch || (r.Blocker == "") != (last.Blocker == "")
 		if due := h.Role != replica.RolePrimary && time.Since(sent) > n.Timing().Report-ReportPoll/2; n.Joined.Load() && (changed || due) {

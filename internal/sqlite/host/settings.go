@@ -18,7 +18,8 @@ type Settings struct {
 	Retention   time.Duration
 	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
 	Stretch     bool                // FenceAfter is the default, which a slow bucket or the lack of standbys lengthens
-	PeerAddress string              // at which it listens for other hosts; enables promises
+	PeerAddress string              // at which the other hosts reach this one; optional
+	Async       bool                // its commits wait for no standby, and it takes over even if that loses some
 	StopTimeout time.Duration       // from SIGTERM to SIGKILL
 	Exec        string              // shell command that runs while this host is the primary
 	Precede     func() (end func()) // see priority.Precede; optional

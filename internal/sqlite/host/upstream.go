@@ -2,13 +2,11 @@ package host
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/promise"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
@@ -21,12 +19,14 @@ type Upstream struct {
 
 // PrimaryView is the result of one look at the primary's heartbeat.
 type PrimaryView struct {
-	Read      time.Time
-	Owner     replica.Owner
-	Alarms    []replica.Alarm
-	Stopped   bool // it has said so
-	Uncounted bool // it does not rely on this host's promises yet
-	Alone     bool // it runs, and still has the long lease
+	Read    time.Time
+	Stamp   string // of the heartbeat
+	Owner   replica.Owner
+	Alarms  []replica.Alarm
+	Stopped bool // it has said so
+	Down    bool // or its heartbeats have ended
+	Link    *replica.Link
+	Alone   bool // it runs, and still has the long lease
 }
 
 func (u *Upstream) View() PrimaryView {
@@ -50,9 +50,12 @@ func (n *Host) ReadPrimary(ctx context.Context, current *replica.Epoch, began ti
 	if err != nil {
 		return beat, err
 	}
+	if last := n.Upstream.View(); last.Stamp != "" && last.Stamp != beat.Stamp() && beat.State == replica.Running {
+		n.Newcomer.Store(false)
+	}
 	n.Upstream.Record(PrimaryView{
-		Read: began, Owner: current.Owner, Alarms: replica.PrimaryAlarms(current, beat),
-		Stopped: beat.State == replica.Stopped, Uncounted: Uncounted(beat, n.Identity().Member()), Alone: beat.Alone() && beat.Alive(),
+		Read: began, Stamp: beat.Stamp(), Owner: current.Owner, Alarms: replica.PrimaryAlarms(current, beat),
+		Stopped: beat.State == replica.Stopped, Down: !beat.Alive(), Link: beat.Link, Alone: beat.Alone() && beat.Alive(),
 	})
 	return beat, nil
 }
@@ -86,21 +89,8 @@ func (n *Host) amendStarting(h *health.Health) {
 	}
 }
 
-// Uncounted reports whether a running primary asks for promises, but does not rely on those of member.
-func Uncounted(beat replica.Heartbeat, member string) bool {
-	return member != "" && beat.Alive() && beat.Promises != nil && !slices.Contains(beat.Promises.Roster, member)
-}
-
-// AnswerPromise answers the primary's request for a promise.
-func (n *Host) AnswerPromise(body []byte) (reply []byte, status int) {
-	return promise.Reply(body, n.Token, n.Identity().Member(), func(epoch uint64) failover.Answer {
-		n.asked.Store(int64(n.Clock()))
-		return n.Observer.Promise(epoch, n.Fit.Load())
-	})
-}
-
-// HearsPrimary reports whether a primary keeps asking for promises, which shows that it runs.
+// HearsPrimary reports whether a primary keeps sending on the link, which shows that it runs.
 func (n *Host) HearsPrimary() bool {
-	asked := failover.Instant(n.asked.Load())
-	return asked > 0 && n.Clock()-asked < n.FenceAfter/2
+	s := n.Receiver.State()
+	return s.Met && n.Clock()-s.Heard < failover.MinLease/2
 }

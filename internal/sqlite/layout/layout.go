@@ -139,6 +139,12 @@ func Candidates(root string, deep bool) (names []string) {
 	return names
 }
 
+// MayBeMember reports whether a database with this name in a directory is replicated.
+func MayBeMember(name string) bool {
+	hidden := !dbfile.ValidName(name) || strings.Contains(name, StateSuffix+"/")
+	return !hidden && Replicable(name) && (DatabaseName.MatchString(name) || !strings.Contains(name, "/") && !ignoredName.MatchString(name))
+}
+
 func IsDatabase(path string) bool {
 	found, _ := dbfile.Sniff(path)
 	return found

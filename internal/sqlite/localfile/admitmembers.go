@@ -42,6 +42,8 @@ func (d *Directory) AdmitMembers(ctx context.Context, catalog plan.Evidence, may
 
 func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog plan.Evidence, may Leeway) error {
 	switch {
+	case d.Dir.Replayed && layout.Exists(d.Path): // a promotion was interrupted, and only this file has the last commits
+		return nil
 	case catalog.Force && d.Dir.Updating && layout.Exists(d.Path):
 		return errkind.Refuse("%s is a torn standby: run without --force to restore it again", d.Path)
 	case catalog.Force:

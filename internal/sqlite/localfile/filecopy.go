@@ -25,6 +25,9 @@ type FileCopy struct {
 
 	readerCheck time.Time
 	readerErr   error
+
+	replayed      []uint32 // the pages that a promotion has changed
+	needsSnapshot bool     // they are too many for a base
 }
 
 func NewFileCopy(d *File, markUnready func()) *FileCopy {
@@ -43,6 +46,7 @@ const minBase = 1 << 20
 type Base struct {
 	replica.Base
 	Stamp    dbfile.Stamp
+	Changed  []uint32           // the pages in which the file differs from it all the same
 	Verified []replica.Verified // by the last primary
 }
 
@@ -56,7 +60,7 @@ func (c *FileCopy) Bases(at replica.Position) map[string]*Base {
 
 // stampBase returns nil if the held file needs a snapshot.
 func (c *FileCopy) stampBase(at replica.Base) *Base {
-	if c.file.Touched() || at.Epoch == 0 || layout.FileSize(c.Path) < minBase { // nothing fences plain Litestream
+	if c.needsSnapshot || c.file.Touched() || at.Epoch == 0 || layout.FileSize(c.Path) < minBase { // nothing fences plain Litestream
 		return nil
 	}
 	stamp, err := c.file.Stamp()
@@ -64,7 +68,7 @@ func (c *FileCopy) stampBase(at replica.Base) *Base {
 		c.Log.Warn("uploading a snapshot", "reason", err)
 		return nil
 	}
-	return &Base{Base: at, Stamp: stamp}
+	return &Base{Base: at, Stamp: stamp, Changed: c.replayed}
 }
 
 // Enter moves a file that is at the base of an epoch into that epoch.
@@ -175,7 +179,8 @@ func (c *FileCopy) open(ctx context.Context) error {
 
 func (c *FileCopy) setUpdating(updating bool) error {
 	next := c.Dir.State
-	if next.Updating, next.Source = updating, statedir.Source(c.Bucket); next == c.Dir.State {
+	next.Updating, next.Replayed, next.Source = updating, false, statedir.Source(c.Bucket)
+	if next == c.Dir.State {
 		return nil
 	}
 	return c.Dir.Save(next)
@@ -191,6 +196,7 @@ func (c *FileCopy) update(next statedir.State, change func() error) error {
 	} else if err != nil {
 		return err
 	}
+	next.Replayed = false
 	c.torn, next.Updating, next.Checksum, next.SchemaOffset = false, false, c.file.Sum, c.file.SchemaOffset
 	return c.Dir.Save(next)
 }
@@ -199,26 +205,29 @@ func (c *FileCopy) update(next statedir.State, change func() error) error {
 func (c *FileCopy) Restore(ctx context.Context, database string, p replica.Point) error {
 	c.markUnready()
 	c.Dir.RemoveStaging()
-	return c.withRestored(ctx, p, func(file string) error {
-		sum, err := dbfile.MakeCopy(file)
-		if err != nil {
-			return err
-		}
-		if err := c.CheckFile(ctx, false); err != nil {
-			return err
-		}
-		next := statedir.State{Role: replica.RoleStandby, Source: statedir.Source(c.Bucket), Database: database, Position: p.Position, Checksum: sum}
-		if c.file != nil {
-			return c.update(next, func() error { return c.file.Overwrite(file, sum) })
-		}
-		if err := c.Dir.Save(next); err != nil {
-			return err
-		}
-		if err := c.install(file); errors.Is(err, errkind.ErrRefused) { // the next poll keeps it
-			return fmt.Errorf("another program created %s during the restore", c.Path)
-		} else if err != nil {
-			return err
-		}
-		return c.CheckFile(ctx, true)
-	})
+	return c.withRestored(ctx, p, func(file string) error { return c.replaceWith(ctx, file, database, p.Position) })
+}
+
+// replaceWith gives the standby's file the contents of a temporary one, which it may move.
+func (c *FileCopy) replaceWith(ctx context.Context, file, database string, at replica.Position) error {
+	sum, err := dbfile.MakeCopy(file)
+	if err != nil {
+		return err
+	}
+	if err := c.CheckFile(ctx, false); err != nil {
+		return err
+	}
+	next := statedir.State{Role: replica.RoleStandby, Source: statedir.Source(c.Bucket), Database: database, Position: at, Checksum: sum}
+	if c.file != nil {
+		return c.update(next, func() error { return c.file.Overwrite(file, sum) })
+	}
+	if err := c.Dir.Save(next); err != nil {
+		return err
+	}
+	if err := c.install(file); errors.Is(err, errkind.ErrRefused) { // the next poll keeps it
+		return fmt.Errorf("another program created %s during the restore", c.Path)
+	} else if err != nil {
+		return err
+	}
+	return c.CheckFile(ctx, true)
 }

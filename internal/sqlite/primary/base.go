@@ -50,15 +50,15 @@ func (p *Primary) StageFirst(e *replica.Epoch, b *localfile.Base) (increment []b
 	if err := p.DB.Pin(); err != nil {
 		return nil, err
 	}
-	if increment, err = p.stageStamped(e, b.Stamp, b.TXID+1); err == nil {
+	if increment, err = p.stageStamped(e, b.Stamp, b.Changed, b.TXID+1); err == nil {
 		p.pinnedAt = b.TXID + 1
 	}
 	return increment, err
 }
 
 // stageStamped writes the local file from which Litestream continues at the start of a stamped file's WAL, which must be pinned.
-func (p *Primary) stageStamped(e *replica.Epoch, stamp dbfile.Stamp, txid uint64) ([]byte, error) {
-	increment, err := p.DB.FirstIncrement(stamp, txid)
+func (p *Primary) stageStamped(e *replica.Epoch, stamp dbfile.Stamp, changed []uint32, txid uint64) ([]byte, error) {
+	increment, err := p.DB.FirstIncrement(stamp, changed, txid)
 	if err != nil {
 		return nil, err
 	}

@@ -391,15 +391,14 @@ func (s *fileSet) inPlace() (err error) {
 }
 
 // check returns the worst fault of any database.
-func (s *fileSet) check(bucketWorks bool) error {
+func (s *fileSet) check() error {
 	worst := s.inPlace()
 	for _, f := range s.list() {
 		var lost error
 		if !f.Dir.InPlace() {
 			lost = fmt.Errorf("%s %w", f.Dir.Path(""), statedir.ErrLost)
 		}
-		uploads := f.current.Load().uploadFault(bucketWorks)
-		if err := cmp.Or(lost, layout.MayWrite(f.Path), uploads); faultOf(err) > faultOf(worst) {
+		if err := cmp.Or(lost, layout.MayWrite(f.Path)); faultOf(err) > faultOf(worst) {
 			worst = err
 		}
 	}

@@ -19,7 +19,9 @@ const (
 	// aloneAfter is how long the standbys must be gone before the lease is lengthened. A deploy takes less.
 	aloneAfter = 2 * time.Minute
 
-	pausePoll = 250 * time.Millisecond
+	// briefPause is the length up to which a pause is an ordinary delay, as when the standby is given up.
+	briefPause = 2 * time.Second
+	pausePoll  = 250 * time.Millisecond
 )
 
 // ErrLeaseEnded means that the application was killed for want of a lease.
@@ -85,7 +87,7 @@ func (p *Primary) cannotResume() bool {
 // followPause logs a pause, and tells of it once.
 func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	i := alerts.Interruption{Began: time.Now().Add(pause.Began - p.Clock())}
-	p.Log.Warn("paused the application, because the lease could not be renewed", "fence_after", p.keeper.InForce())
+	p.Log.Warn("paused the application, because the lease could not be renewed", "standby", p.describeLink().Standby.Host, "fence_after", p.keeper.InForce())
 	p.service.Suspend(true)
 	defer p.service.Suspend(false)
 	told := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran
@@ -106,8 +108,8 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 		p.Log.Info("resumed the application", "paused_for", i.Length.Round(time.Millisecond))
 		p.current.Load().beatNow.Send()
 	}
-	toldOtherwise := p.Notices.HasTold(replica.AlarmBucket) || p.replaced.Load() // by that alarm's message, or as a failover
-	if !told && !toldOtherwise {
+	toldOtherwise := p.Notices.HasTold(replica.AlarmBucket) // by that alarm's message
+	if brief := i.Resumed && i.Length < briefPause; !told && !toldOtherwise && !brief {
 		p.Notices.Interrupted(i)
 	}
 }

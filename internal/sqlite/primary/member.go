@@ -46,7 +46,7 @@ func (s *fileSet) startMember(ctx context.Context, name string, known dbfile.Ent
 	if err != nil {
 		return nil, err
 	}
-	f := &member{Primary: &Primary{Host: parent.Host, File: n, Lease: parent.Lease, keeper: parent.keeper, wasLocked: parent.wasLocked}, set: s, name: name}
+	f := &member{Primary: &Primary{Host: parent.Host, File: n, Lease: parent.Lease, keeper: parent.keeper, sender: parent.sender, wasLocked: parent.wasLocked}, set: s, name: name}
 	f.replaceEpoch = f.changeStream
 	defer func() {
 		if err != nil {

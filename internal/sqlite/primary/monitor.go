@@ -125,9 +125,6 @@ func (m *Monitor) run(ctx context.Context) {
 	if m.p.Automatic || m.p.Notify.Enabled() {
 		jobs.Go(func() { m.watchHosts(ctx) })
 	}
-	if m.p.PeerAddress != "" {
-		jobs.Go(func() { m.gatherPromises(renewals) })
-	}
 	stopCopying := routine.Background(ctx, m.copyBases)
 	m.p.writer.Replicate(ctx, m)
 	stopCopying()
@@ -140,6 +137,7 @@ func (m *Monitor) report() replica.Heartbeat {
 	beat := m.p.writer.Heartbeat(m)
 	app := m.p.service.State(time.Now())
 	beat.Automatic, beat.Linked, beat.Exits, beat.Unanswered = m.p.Automatic, m.isLinked(), app.Exits, app.Starting
+	beat.Link = m.p.describeLink()
 	beat.Entering = beat.State == replica.Running && m.p.Lease.LastPause().Lasts() // or the standbys would wait for a primary that only writes heartbeats
 	return beat
 }
@@ -316,6 +314,15 @@ func (m *Monitor) renew(ctx context.Context) error {
 		m.checkedClaims(ctx, next, began, err)
 	}
 	return err
+}
+
+// isCutOff reports whether heartbeats or uploads fail to reach the bucket.
+func (m *Monitor) isCutOff() (cutOff bool) {
+	m.update(func() {
+		silent := m.beatErr != nil || m.claimErr != nil || time.Since(m.announced) > 2*m.timing.Heartbeat
+		cutOff = silent || m.syncErr != nil && m.tracker.lag(time.Now()) > m.p.MaxLag
+	})
+	return cutOff
 }
 
 // verified returns the large files that the next run need not read again. It must find a corruption again.

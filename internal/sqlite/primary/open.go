@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // RunAdmitted runs the primary on a file that was admitted with e. If txid is not 0, the current
@@ -22,8 +23,10 @@ func RunAdmitted(ctx context.Context, n *host.Host, h replica.History, e plan.Ev
 	defer p.close()
 	// A delayed heartbeat of the last run must not understate how long the application may run.
 	lease := cmp.Or(replica.Seconds(e.Beat.UsualLease), e.Beat.Lease())
-	sameTerms := (e.Beat.Promises != nil) == (n.PeerAddress != "") && (lease == 0 || lease >= p.keeper.Lease)
-	if txid > 0 && sameTerms {
+	if err := n.Disk.FlushWALs(); err != nil { // the standby is about to be given up
+		return fmt.Errorf("flush the last commits: %w", err)
+	}
+	if txid > 0 && (lease == 0 || lease >= p.keeper.Lease) {
 		t := Tenure{Epoch: h.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits, Alone: e.Beat.Alone() && n.Dir.ShortLease != h.Current.Number}
 		if t.Alone && !p.mayBeAlone() {
 			p.noteShortLease(t.Epoch)
@@ -140,7 +143,9 @@ func newPrimary(n *host.Host) *Primary {
 	}
 	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock, maxPause), reloads: make(chan chan<- restart)}
 	p.replaceEpoch = p.changeEpoch
-	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: max(n.FenceAfter, n.Stretched), Member: n.Identity().Member(), Holder: p.Lease}
+	lease := max(n.FenceAfter, n.Stretched)
+	p.sender, p.ungated = p.newSender(lease), routine.NewSignal()
+	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: lease, Holder: p.sender}
 	return p
 }
 
@@ -165,9 +170,11 @@ func (p *Primary) open(ctx context.Context, sealed bool) error {
 
 // close closes the files, and seals them if the run has ended without a shutDown.
 func (p *Primary) close() {
+	p.sender.Close()
 	if p.writer != nil {
 		p.writer.Close()
 	}
+	p.capture.Close()
 	if p.yielding {
 		p.Yield(p.watched)
 	}
@@ -176,11 +183,11 @@ func (p *Primary) close() {
 // announce sends the first heartbeat of an epoch that resumes, before its file is open. It fails if another host has a claim.
 func (p *Primary) announce(ctx context.Context, t Tenure) error {
 	last, timing := t.previous, p.leaseTiming()
-	next, err := p.keeper.Enter(ctx, t.Epoch, t.Alone && p.mayBeAlone(), func() replica.Heartbeat {
+	next, err := p.firstHeartbeat(ctx, t, func() replica.Heartbeat {
 		return replica.Heartbeat{
 			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.Automatic, Unanswered: p.HealthURL != "",
 			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,
-			Linked: last.Linked, Exits: last.Exits,
+			Linked: last.Linked, Exits: last.Exits, Link: p.describeLink(),
 			Period: timing.Heartbeat.Seconds(), Poll: timing.Poll.Seconds(), StopTimeout: p.StopTimeout.Seconds(),
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/application"
+	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -19,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
 const (
@@ -57,15 +59,18 @@ type Primary struct {
 	monitor         *Monitor
 	keeper          *failover.Keeper
 	Lease           *child.Lease
+	sender          *stream.Sender
+	capture         *capture.Files // nil without a stream
+	ungated         routine.Signal // another program has committed
 	hosts           hostWatch
 	replaceEpoch    func() error // while the application keeps running
 	change          epochChange  // that is under way
 	renewed         time.Time    // when renewEpoch last tried one
 
 	current  atomic.Pointer[Monitor] // monitor, for other goroutines
-	replaced atomic.Bool             // a standby has said that it takes over
 	reloads  chan chan<- restart
 	reloaded bool             // the application was restarted in this run
+	failures int              // of the application in a row, each soon after its start
 	respawn  <-chan time.Time // for starting it after it has failed
 
 	litestream    *child.Process
@@ -111,6 +116,7 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 	}
 	defer func() {
 		p.app.Kill()
+		p.sender.Stop()
 		p.ReportHealth(p.healthAfterRun)
 		p.Lease.End()
 		p.Dir.ReleaseReserve()
@@ -127,6 +133,8 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 	defer p.Accept(host.Commands{
 		Sync:   func(ctx context.Context) (replica.Position, error) { return p.sync(ctx, run) },
 		Reload: func(ctx context.Context) error { return p.reload(ctx, run) },
+		Link:   p.sender.Serve,
+		Exec:   p.execServer,
 	})()
 	if err := p.begin(ctx, t); err != nil {
 		return err
@@ -155,6 +163,7 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 			p.prepareStop()
 			return p.shutDown(ending{})
 		case answer := <-p.reloads:
+			p.reloaded, p.failures = true, 0
 			err := p.restartApplication(ctx)
 			answer <- restart{p.app, err}
 		case hasStandby := <-p.monitor.company:
@@ -166,7 +175,7 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 				p.Log.Warn("cannot start the application", "error", err)
 			}
 		case <-p.app.Done():
-			if p.keepsRoleAfterExit(ctx) {
+			if !t.Probation && p.restartsInPlace(ctx) {
 				continue
 			}
 			return p.applicationEnded(ctx, t)
@@ -238,6 +247,7 @@ func (p *Primary) begin(ctx context.Context, t Tenure) error {
 		err = p.SavePrimary(p.Dir.Closing, true)
 	}
 	if err == nil {
+		p.startStream()
 		err = p.startApplication()
 	}
 	if err == nil {
@@ -260,7 +270,7 @@ func (p *Primary) enter(ctx context.Context, t Tenure, m *Monitor) (*replica.Epo
 	if t.announced {
 		return nil, nil
 	}
-	return p.keeper.Enter(ctx, t.Epoch, t.Alone && p.mayBeAlone(), func() replica.Heartbeat {
+	return p.firstHeartbeat(ctx, t, func() replica.Heartbeat {
 		beat := m.report()
 		beat.Entering = true
 		return beat
@@ -343,9 +353,6 @@ func (p *Primary) applicationEnded(ctx context.Context, t Tenure) error {
 	}
 	p.service.Ended(p.app.Err)
 	failure := fmt.Errorf("%w: %w", ErrApplication, p.app.Err)
-	if firstExit := !p.service.State(time.Now()).Exits.Looping(); firstExit && !p.monitor.sawCommit() {
-		p.Log.Info(`the application exited before its first commit, and its own log says why. Only if that says "database is locked": ` + exclusiveHint)
-	}
 	if err := p.shutDown(ending{handBack: t.Probation, crashed: true}); err != nil || !t.Probation {
 		return errors.Join(failure, err)
 	}

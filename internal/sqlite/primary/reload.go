@@ -15,8 +15,10 @@ import (
 const (
 	// reloadProof is how long an application without a health URL must run for its restart to count.
 	reloadProof = time.Second
-	// respawnDelay is the pause before an application that has failed after a reload starts again.
+	// respawnDelay is the longest pause before an application that has exited starts again.
 	respawnDelay = 2 * time.Second
+	// maxFailures is the number of brief runs in a row after which the application keeps failing on this host.
+	maxFailures = 3
 )
 
 var errOvertaken = errors.New("another reload, a stop or a handover has ended the application meanwhile: see holdfast's log")
@@ -71,7 +73,7 @@ func (p *Primary) restartApplication(ctx context.Context) error {
 	p.Log.Info("restarting the application")
 	p.service.Ended(nil)
 	p.app.Stop(p.Lease, p.StopTimeout)
-	p.reloaded, p.respawn = true, nil
+	p.respawn = nil
 	if p.app != nil && p.app.Survived || ctx.Err() != nil || len(p.monitor.successor) > 0 {
 		return errors.New("the application was stopped, and cannot start again on this host now: see holdfast's log")
 	}
@@ -93,21 +95,38 @@ func (p *Primary) retryLater() {
 	}
 }
 
-// keepsRoleAfterExit reports whether an application that has failed soon after a reload starts again in place.
-// Without a ready standby, a stop would only make the next version wait for the bucket.
-func (p *Primary) keepsRoleAfterExit(ctx context.Context) bool {
-	failed := p.app.Err != nil && !p.app.WasStopped()
-	if !p.reloaded || !failed || !p.service.RanBriefly() || ctx.Err() != nil || p.Lease.Err() != nil || p.monitor.readiness().Ready {
+// restartsInPlace reports whether an application that has exited starts again on this host, and schedules that.
+// Only `run` restarts one that has exited without an error.
+func (p *Primary) restartsInPlace(ctx context.Context) bool {
+	if p.app.WasStopped() || p.app.Err == nil && !p.Automatic || ctx.Err() != nil || p.Lease.Err() != nil {
+		return false
+	}
+	cause := p.app.Err
+	if !p.service.RanBriefly() {
+		p.failures = 0
+	} else if cause == nil { // as one does that goes into the background
+		cause = errors.New("exit status 0")
+	}
+	p.failures++
+	if p.failures >= maxFailures && p.gainsFromStop() {
 		return false
 	}
 	p.app.Kill() // what it has left behind
 	if p.app.Survived {
 		return false
 	}
-	p.Log.Error("the application failed after a reload, starting it again", "error", p.app.Err)
-	p.service.Ended(p.app.Err)
+	p.Log.Error("the application exited, starting it again", "error", cmp.Or(cause, errors.New("exit status 0")))
+	if p.failures == 1 && p.app.Err != nil && !p.monitor.sawCommit() {
+		p.Log.Info(`the application exited before its first commit, and its own log says why. Only if that says "database is locked": ` + exclusiveHint)
+	}
+	p.service.Ended(cause)
 	p.monitor.beatNow.Send()
-	p.app = nil
-	p.retryLater()
+	p.app, p.respawn = nil, time.After(min(time.Duration(p.failures-1)*respawnDelay/4, respawnDelay))
 	return true
+}
+
+// gainsFromStop reports whether to end the run of an application that keeps failing. A standby may do better.
+// Without one, a stop would only make the next start wait for the bucket, as it would the next version after a reload.
+func (p *Primary) gainsFromStop() bool {
+	return p.monitor.readiness().Ready || !p.reloaded && !p.monitor.isCutOff()
 }

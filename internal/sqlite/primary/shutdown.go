@@ -24,7 +24,7 @@ var errUnmarked = errors.New("the end is not marked")
 type ending struct {
 	fenced   bool // by a claim
 	handBack bool // to the primary before it
-	unfit    bool // it cannot commit or replicate
+	unfit    bool // it cannot commit
 	resigned bool // and a standby should take over at once
 	crashed  bool // the application exited with an error
 }
@@ -39,6 +39,7 @@ func (p *Primary) fence(next *replica.Epoch) error {
 		p.monitor.update(func() { p.monitor.state = replica.Stopping })
 		p.litestream.Kill()
 		p.Lease.ForbidPause()
+		p.sender.Stop()
 		p.app.Stop(p.Lease, fenceGrace)
 	} else if err := p.shutDown(ending{fenced: true}); err != nil {
 		p.Log.Error("handover incomplete", "error", err)
@@ -92,12 +93,19 @@ func (p *Primary) shutDown(why ending) error {
 	}
 	p.Lease.ForbidPause()
 	p.app.Stop(p.Lease, grace)
+	p.stopStream()
 	p.Lease.End()
+	if p.sender.HasCurrentStandby() && p.monitor.isCutOff() { // the standby has every commit, and waits for this host
+		patience = resignFlush
+	}
 	p.Dir.ReleaseReserve()
 	request, err := p.uploadLastCommits(why, patience)
 	m := p.monitor
 	if err == nil && why == (ending{}) {
 		m.awaitCopies()
+	}
+	if err != nil { // otherwise the marks at the end have flushed them
+		_ = p.Disk.FlushWALs()
 	}
 	request.Watched = p.writer.InPlace() == nil
 	m.stop()

@@ -99,7 +99,7 @@ func (m *Monitor) readiness() replica.Readiness {
 
 func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
 	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
-	beat := k.Published()
+	beat := k.Published(m.p.describeLink())
 	m.update(func() { beat.State, beat.Automatic = m.state, m.p.Automatic })
 	w.mu.Lock()
 	view := health.StandbyView{Known: w.known, Reasons: map[string]string{}}
@@ -108,7 +108,9 @@ func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
 	r := replica.Assess(m.Epoch, beat, view.Sightings)
 	view.Reason, view.Alarming = r.Reason, r.Alarm
 	for _, h := range r.Hosts {
-		view.Reasons[h.Node] = h.Reason
+		if !h.Spare {
+			view.Reasons[h.Node] = h.Reason
+		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -123,6 +125,7 @@ func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
 func (m *Monitor) fullHealth() health.Health {
 	h := m.health()
 	r, view := m.assessHosts()
+	h.Synchronous = m.p.sender.HasCurrentStandby()
 	if h.Standbys = view; !m.p.Automatic {
 		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
 		return h

@@ -54,7 +54,7 @@ func (p *Primary) pinStamped(e *replica.Epoch, txid uint64) bool {
 	if p.DB.Retain(e.Database, e.Number) != nil {
 		return false
 	}
-	_, err := p.stageStamped(e, r.File, last+1)
+	_, err := p.stageStamped(e, r.File, nil, last+1)
 	return err == nil
 }
 

@@ -46,6 +46,21 @@ func (p *Primary) sync(ctx, run context.Context) (replica.Position, error) {
 
 // sync uploads and then lists, while a promotion claims and then reads the files. So any later primary has that upload.
 func (m *Monitor) sync(ctx context.Context) (replica.Position, error) {
+	at, err := m.secured(ctx)
+	if err != nil {
+		return replica.Position{}, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.life, cancel)()
+	if err := m.claimCheck.Do(ctx, m.requireNoClaim); err != nil {
+		return replica.Position{}, err
+	}
+	return at, nil
+}
+
+// secured returns a position in the bucket that has every earlier commit.
+func (m *Monitor) secured(ctx context.Context) (replica.Position, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
@@ -54,9 +69,6 @@ func (m *Monitor) sync(ctx context.Context) (replica.Position, error) {
 	}
 	at := replica.Position{Epoch: m.Epoch.Number}
 	m.update(func() { at.TXID = m.txid })
-	if err := m.claimCheck.Do(ctx, m.requireNoClaim); err != nil {
-		return replica.Position{}, err
-	}
 	return at, nil
 }
 

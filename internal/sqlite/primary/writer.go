@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -20,7 +21,7 @@ import (
 type Writer interface {
 	PrepareWrites() error
 	InPlace() error // fails if the file was moved or replaced
-	// Check returns what keeps the primary from committing or from replicating.
+	// Check returns what keeps the primary from committing.
 	Check(m *Monitor) error
 	PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) bool
 	PrepareEpoch(e *replica.Epoch, txid uint64) error
@@ -33,6 +34,8 @@ type Writer interface {
 	Secure(ctx context.Context, m *Monitor) error
 	StartLitestream() (*child.Process, error)
 	SyncLitestream(ctx context.Context, upload bool) (txid uint64, err error)
+	// Capture precedes Spawn, which has the application's writes pass Admit.
+	Capture() stream.Source
 	Spawn() (*child.Process, error)
 	// Flush gives up after patience without progress.
 	Flush(patience time.Duration) error
@@ -86,11 +89,27 @@ func (w localWriter) InPlace() error {
 }
 
 func (w localWriter) Spawn() (*child.Process, error) {
-	app, err := child.StartApplication(guard.Spec{Command: w.Exec, Terms: w.Lease.Terms(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.Dir.Handle})
-	if err == nil && w.Precede != nil {
+	spec := guard.Spec{Command: w.Exec, Terms: w.Lease.Terms(), Environ: w.Environ, Stdin: w.Stdin, Stdout: w.Stdout, Stderr: w.Stderr, Lock: w.Dir.Handle}
+	if !w.Async {
+		spec.Admit = w.Admit
+	}
+	guarded, err := guard.Start(spec)
+	if err != nil {
+		return nil, err
+	}
+	app := child.ForApplication(guarded)
+	switch {
+	case w.Async:
+	case guarded.Ungated != nil:
+		w.sender.Protect(fmt.Errorf("%w; allow that, or choose --async on every host", guarded.Ungated))
+	default:
+		w.sender.Protect(nil)
+		go w.watchEscapes(guarded, app.Done())
+	}
+	if w.Precede != nil {
 		go w.restrain(app)
 	}
-	return app, err
+	return app, nil
 }
 
 // restrain keeps the application from taking the CPU time that its own lease needs.

@@ -371,7 +371,7 @@ func (r *Replica) read(ctx context.Context, key string) (data []byte, err error)
 }
 
 type record interface {
-	Epoch | Heartbeat | Report | Notifier | rosterRecord | Base
+	Epoch | Heartbeat | Report | Notifier | Standby | Base
 }
 
 func readRecord[T record](ctx context.Context, r *Replica, key string) (record T, err error) {

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -99,12 +98,17 @@ type Heartbeat struct {
 
 	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
 	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby
-	Promises  *Promises `json:"promises,omitempty"`  // in every heartbeat of an epoch, or in none
+	Promises  *Promises `json:"promises,omitempty"`  // only of 1.0 and earlier
 	Streams   []Stream  `json:"files,omitempty"`     // of a directory
+
+	Link *Link `json:"link,omitempty"`
 }
 
 // Lease is the time for which a renewal lets the application run, or 0 if it runs without a lease.
 func (h Heartbeat) Lease() time.Duration {
+	if h.Link != nil {
+		return Seconds(h.Link.Lease)
+	}
 	if h.Promises != nil {
 		return Seconds(h.Promises.Lease)
 	}
@@ -113,11 +117,6 @@ func (h Heartbeat) Lease() time.Duration {
 
 // Alone reports whether the owner has the long lease of a host without standbys.
 func (h Heartbeat) Alone() bool { return h.UsualLease > 0 }
-
-// Excludes reports whether the primary relies on the promises of other hosts than member.
-func (h Heartbeat) Excludes(member string) bool {
-	return h.Promises != nil && len(h.Promises.Roster) > 0 && !slices.Contains(h.Promises.Roster, member)
-}
 
 // Seconds converts a heartbeat's field.
 func Seconds(s float64) time.Duration { return time.Duration(min(s, 1e9) * float64(time.Second)) }

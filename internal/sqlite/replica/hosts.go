@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -49,19 +50,21 @@ type Report struct {
 	Node      string    `json:"node"`
 	Role      string    `json:"role"`
 	Automatic bool      `json:"automatic"`
-	Address   string    `json:"address,omitempty"` // for requests of promises
+	Address   string    `json:"address,omitempty"` // only of 1.0 and earlier
 	Position
 	Lag     float64 `json:"lag_seconds"`
 	Blocker string  `json:"blocker,omitempty"` // why it could not take over
+
+	Key      string `json:"key,omitempty"`      // the SHA-256 of its public key on the link
+	Async    bool   `json:"async,omitempty"`    // it takes over even if that loses commits
+	Spare    bool   `json:"spare,omitempty"`    // only the primary's choice of another standby keeps it from taking over
+	Newcomer bool   `json:"newcomer,omitempty"` // it started with an empty disk, and has never seen a primary run
 }
 
-// Member is the host's name in rosters. A copy of its disk has the same node, but another address.
-func (r Report) Member() string {
-	if r.Address == "" {
-		return ""
-	}
-	return r.Node + "@" + r.Address
-}
+// ValidNode reports whether a node's name, which another host has sent, can be a part of a key.
+func ValidNode(node string) bool { return validNode.MatchString(node) }
+
+var validNode = regexp.MustCompile(`^\w{1,64}$`)
 
 // Timeout is the silence after which the host counts as down.
 func (r Report) Timeout() time.Duration { return max(HeartbeatTimeout, 3*Seconds(r.Period)) }
@@ -150,12 +153,16 @@ type Host struct {
 	Ready    bool    `json:"failover_ready"` // it would take over by itself
 	Reason   string  `json:"reason,omitempty"`
 	Promises bool    `json:"promises"` // it keeps the primary running in a bucket outage
+
+	Synchronous bool `json:"synchronous"` // commits wait for it
+	Spare       bool `json:"spare"`       // it replaces the synchronous standby if that fails
 }
 
 // Readiness says whether writes would resume by themselves after the loss of the primary.
 type Readiness struct {
 	Ready  bool
 	Reason string
+	Lossy  bool // that standby runs with --async, and may lack commits
 	Alarm  bool // there should be a standby: another host has run `holdfast sqlite run`
 	Hosts  []Host
 }
@@ -168,11 +175,10 @@ func Assess(e *Epoch, beat Heartbeat, others []Sighting) (r Readiness) {
 		if !s.Fresh && s.Role != RoleStopped || s.Role == RolePrimary {
 			h.Role = roleUnknown
 		}
-		listed := beat.Promises != nil && slices.Contains(beat.Promises.Roster, s.Member())
-		if h.Promises = s.Fresh && listed; listed && !s.Fresh {
-			h.Reason += ", so for now a bucket outage would stop the application"
-		}
-		h.Ready = h.Reason == ""
+		named := beat.named()
+		h.Promises = s.Fresh && named.Node == s.Node
+		h.Synchronous, h.Spare, h.Ready = named.Current && named.Node == s.Node, s.Fresh && s.Spare, h.Reason == ""
+		r.Lossy = r.Lossy || h.Ready && !h.Synchronous
 		r.Hosts, r.Ready, r.Alarm = append(r.Hosts, h), r.Ready || h.Ready, r.Alarm || s.Automatic && beat.Automatic
 		reasons = append(reasons, s.Host+": "+h.Reason)
 	}
@@ -183,6 +189,8 @@ func Assess(e *Epoch, beat Heartbeat, others []Sighting) (r Readiness) {
 		r.Reason = "the primary has no lease, so a standby takes over only after `holdfast sqlite promote`"
 	case len(others) == 0:
 		r.Reason = "no standby has reported: start `holdfast sqlite run` on another host"
+	case !r.Ready && beat.Link != nil && beat.Link.Unprotected != "" && !slices.ContainsFunc(others, func(s Sighting) bool { return s.Async }):
+		r.Reason = "the primary's commits wait for no standby: " + beat.Link.Unprotected
 	case !r.Ready:
 		r.Reason = "no standby can take over (" + strings.Join(reasons, "; ") + ")"
 	}
@@ -205,12 +213,34 @@ func (s Sighting) blocker(e *Epoch, beat Heartbeat) string {
 		return s.Blocker
 	case s.Role != RoleStandby || s.Epoch != e.Number:
 		return fmt.Sprintf("it has not restored epoch %d yet", e.Number)
+	case beat.named().Current && beat.named().Node == s.Node:
+		return ""
+	case s.Key == "" && beat.Link != nil:
+		return "it runs holdfast 1.0 or earlier: upgrade it"
+	case s.Key != "" && !s.Async, beat.named().Node != "" && beat.named().Node != s.Node:
+		return "commits do not wait for it yet"
 	case beat.Alone():
 		return "the primary has yet to shorten the lease that it had without standbys"
-	case beat.Excludes(s.Member()):
-		return "the primary has no promise from it: check --peer-address, the token and the firewall"
 	}
 	return ""
+}
+
+// named returns the standby to which the primary streams.
+func (h Heartbeat) named() Standby {
+	if h.Link == nil {
+		return Standby{}
+	}
+	return h.Link.Standby
+}
+
+// HasOtherHosts reports whether a host besides the given nodes has had a copy of the database beside a running primary.
+func (r *Replica) HasOtherHosts(ctx context.Context, besides ...string) (bool, error) {
+	nodes, err := r.Nodes(ctx)
+	if err != nil {
+		return false, err
+	}
+	reports, err := r.Reports(ctx, slices.DeleteFunc(nodes, func(node string) bool { return slices.Contains(besides, node) }))
+	return slices.ContainsFunc(reports, func(r Report) bool { return r.Epoch > 0 && !r.Newcomer }), err
 }
 
 // sightHosts reads the reports of all hosts but the primary. An old report says

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -35,7 +36,7 @@ func (r *Replica) Prune(ctx context.Context, current *Epoch, cutoff time.Time) (
 		}
 		deleted = append(deleted, n)
 	}
-	return deleted, nil
+	return deleted, r.pruneStandbys(ctx, current, cutoff)
 }
 
 // oldestNeeded returns the newest epoch in e's history that started before cutoff and has all its data, or 0.
@@ -62,14 +63,23 @@ func (r *Replica) oldestNeeded(ctx context.Context, e *Epoch, cutoff time.Time) 
 	}
 }
 
+// rostersDir holds records of 1.0.
+func rostersDir(epoch uint64) string { return fmt.Sprintf("%srosters/%010d/", controlDir, epoch) }
+
 func (r *Replica) deletePrefix(ctx context.Context, prefix string) error {
+	return r.deleteWhere(ctx, prefix, func(bucket.Object) bool { return true })
+}
+
+func (r *Replica) deleteWhere(ctx context.Context, prefix string, unwanted func(bucket.Object) bool) error {
 	objects, err := r.List(ctx, prefix, "")
 	if err != nil {
 		return err
 	}
-	keys := make([]string, len(objects))
-	for i, o := range objects {
-		keys[i] = o.Key
+	var keys []string
+	for _, o := range objects {
+		if unwanted(o) {
+			keys = append(keys, o.Key)
+		}
 	}
 	return r.Delete(ctx, keys...)
 }

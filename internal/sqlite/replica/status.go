@@ -37,6 +37,9 @@ type Status struct {
 
 	FailoverReady  bool   `json:"failover_ready"` // writes would resume automatically after the loss of the primary
 	FailoverReason string `json:"failover_ready_reason,omitempty"`
+	FailoverLossy  bool   `json:"failover_may_lose_commits"` // the standby that would take over runs with --async
+	Unprotected    string `json:"unprotected,omitempty"`     // why the application's commits cannot wait for a standby
+	Ungated        uint64 `json:"ungated_commits"`           // times that other programs were seen to commit in the primary's run
 	Hosts          []Host `json:"hosts"`
 	Kept           int    `json:"kept_files"` // of former primaries, under KeptDir
 
@@ -77,10 +80,8 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	if err := cmp.Or(err, reports.Wait()); err != nil {
 		return Status{}, err
 	}
-	if beat.Promises != nil || beat.Alone() { // the roster and the lease may have changed during the wait for the reports
-		if latest, err := r.Heartbeat(ctx, e); err == nil && latest.Lease() > 0 {
-			beat.Promises, beat.UsualLease = latest.Promises, latest.UsualLease
-		}
+	if beat, err = r.withLatestLink(ctx, e, beat); err != nil {
+		return Status{}, err
 	}
 	s := Status{
 		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Linked: beat.Linked, Epochs: len(h.Numbers),
@@ -111,6 +112,17 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	}
 	s.Healthy = len(s.Alarms) == 0
 	return s, r.addTotals(ctx, h.Numbers, &s)
+}
+
+// withLatestLink updates what may have changed during the wait for the reports. The record of the standby is newer than any heartbeat.
+func (r *Replica) withLatestLink(ctx context.Context, e *Epoch, beat Heartbeat) (_ Heartbeat, err error) {
+	if latest, err := r.Heartbeat(ctx, e); err == nil && latest.State == beat.State {
+		beat.Link, beat.UsualLease = latest.Link, latest.UsualLease
+	}
+	if beat.Link != nil {
+		beat.Link.Standby, err = r.Standby(ctx, e)
+	}
+	return beat, err
 }
 
 // addTotals counts the database's files and the kept ones. A listing of the whole prefix would pass every old version.
@@ -205,6 +217,10 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 		r.Ready, r.Reason = false, LoopReason
 	}
 	s.Hosts, s.FailoverReady, s.FailoverReason = append([]Host{primary}, r.Hosts...), r.Ready, r.Reason
+	s.FailoverLossy = r.Ready && r.Lossy
+	if beat.Link != nil {
+		s.Unprotected, s.Ungated = beat.Link.Unprotected, beat.Link.Ungated
+	}
 	if r.Alarm {
 		s.Alarms = append(s.Alarms, Alarm{AlarmFailover, r.Reason})
 	}

@@ -158,6 +158,7 @@ func (s *Standby) catchUpDespite(ctx context.Context, e *replica.Epoch, damage e
 	if err := s.copy.Advance(ctx, p.TXID); err != nil || s.Dir.Position != p.Position {
 		return p, errors.Join(damage, err)
 	}
+	p.Header, _ = s.Replica.Header(ctx, s.Replica.Increment(p.Position)) // only a commit log needs it, and says so
 	p.Header.Timestamp = beat.Through.UnixMilli()
 	return p, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -64,23 +65,57 @@ func (s *Standby) tryPreparing(ctx context.Context, request Request) (replica.Hi
 	if err := s.copy.CheckFile(ctx, false); err != nil {
 		return h, err
 	}
+	if request.automatic {
+		return h, s.prepareFailover(ctx, h)
+	}
 	end, err := s.catchUp(ctx, h)
-	switch {
-	case err != nil:
-	case request.automatic:
-		if !s.Observer.Due(h) {
-			err = errNotDue
-		}
-	case h.Newest.Number > request.Replaces:
+	if err == nil && h.Newest.Number > request.Replaces {
 		err = s.RequireDown(ctx, h.Newest)
 	}
 	if err == nil && request.Planned {
 		err = s.checkHandover(ctx, h, end)
+	} else if err == nil {
+		err = s.checkFailover(ctx, h, request)
 	}
 	if err != nil {
 		return h, err
 	}
 	return h, s.copy.Hold()
+}
+
+// prepareFailover fails with errNotDue unless the primary is gone and this standby may replace it.
+func (s *Standby) prepareFailover(ctx context.Context, h replica.History) error {
+	if h.Current == nil {
+		return errNotDue
+	}
+	succession, right, err := s.judge(ctx, h, false)
+	if err != nil {
+		return err
+	}
+	due := s.Observer.Due(h)
+	switch streamed := s.Clock()-s.Receiver.State().Heard < 3*failover.PingPeriod; {
+	case right == failover.NoRight, streamed && succession.Beat.State != replica.Stopped:
+		return errNotDue
+	case right == failover.HasLog && s.suspects.Load() && h.Newest.Number == succession.Writer.Number:
+		return s.copy.Hold() // drain catches up while the link lease runs out
+	case !due:
+		return errNotDue
+	case right == failover.IsLone && s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil:
+		return errNotDue
+	}
+	if _, err := s.catchUp(ctx, h); err != nil {
+		return err
+	}
+	return s.copy.Hold()
+}
+
+// checkFailover refuses before the claim what drain would refuse after it. A primary that reaches the bucket hands everything over.
+func (s *Standby) checkFailover(ctx context.Context, h replica.History, request Request) error {
+	succession, right, err := s.judge(ctx, h, request.AllowDataLoss)
+	if err != nil || succession.Beat.Alive() || right != failover.NoRight {
+		return err
+	}
+	return errkind.Refuse("%s", s.ExplainLoss(succession))
 }
 
 // checkHandover refuses a planned handover that is likely to fail.

@@ -26,7 +26,10 @@ const (
 )
 
 type Request struct {
-	Planned bool `json:"planned"` // fail rather than lose a commit
+	Planned       bool `json:"planned"`                   // fail rather than lose a commit
+	AllowDataLoss bool `json:"allow_data_loss,omitempty"` // the person has given the old primary's last commits up, and has powered it off
+
+	AtStart bool `json:"-"` // `replicate` asks, because it has no file of its own
 
 	Replaces  uint64          `json:"-"` // the epoch whose owner may be running; any later one has won a race
 	automatic bool            // the observer asks, not a person
@@ -68,7 +71,7 @@ func (s *Standby) servePromotion(ctx context.Context, request Request) (promoted
 
 // TakeOver turns the standby's file, from which readers are locked out, into the primary's.
 func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failover.Promotion, done func(failover.Promotion)) error {
-	if !result.Lossless { // the epoch has started, whatever becomes of this host
+	if !result.Lossless || result.Synchronous { // the epoch has started, whatever becomes of this host
 		s.Notices.Promoted(result)
 	}
 	if s.promoted != nil {
@@ -76,6 +79,11 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 	}
 	s.Upstream.Record(host.PrimaryView{Read: time.Now()})
 	s.ReportHealth(health.Starting)
+	s.Receiver.Retire()
+	if err := s.copy.Replay(ctx, s.tail); err != nil {
+		return err
+	}
+	s.closeLog()
 	bases := s.copy.Bases(s.Dir.Position)
 	if err := s.SavePrimary(0, s.Exec != ""); err != nil {
 		return err
@@ -87,7 +95,7 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 		once.Do(func() {
 			if silence != nil {
 				result.Silence = silence.Error()
-			} else if result.Lossless && !result.Last.Exits.Looping() { // otherwise an alarm tells more
+			} else if result.Lossless && !result.Synchronous && !result.Last.Exits.Looping() { // otherwise an alarm tells more
 				s.Notices.Promoted(result)
 			}
 			s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
@@ -101,6 +109,7 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 	defer func() {
 		if err != nil {
 			s.copy.Release()
+			s.closeLog()
 			s.markClaimed(0)
 		}
 	}()
@@ -140,6 +149,9 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 	if err != nil {
 		return nil, result, fmt.Errorf("%w. This host stays a standby, and an old primary that is still running resumes by itself", err)
 	}
+	if s.Newcomer.Load() { // it has replaced that host, which reports again if it comes back after all
+		go func() { _ = s.Replica.ForgetHost(ctx, h.Current.Node) }()
+	}
 	return e, result, nil
 }
 
@@ -156,19 +168,18 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 	if h.Current == nil || h.Newest.Number != e.Number {
 		return result, replica.ErrClaimLost
 	}
-	old, _, err := s.Replica.LastWriter(ctx, h.Current)
+	succession, _, err := s.judge(ctx, h, request.AllowDataLoss)
 	if err != nil {
 		return result, err
 	}
-	beat, verdict, err := s.AwaitHandover(ctx, e, old, claimed, request.patience)
+	right, fenced, err := s.fenceWriter(ctx, e, &succession, claimed, request)
 	if err != nil {
 		return result, err
 	}
+	old, beat := succession.Writer, succession.Beat
+	linkLease := routine.Start(func() error { return s.AwaitLinkLease(ctx, succession) })
 	if err := s.copy.CheckFile(ctx, false); err != nil {
 		return result, err
-	}
-	if request.automatic && verdict != failover.Safe {
-		return result, errkind.Refuse("nothing stops the application on %s: run `holdfast sqlite run` there too, or promote by hand", old.Host)
 	}
 	end, err := s.catchUp(ctx, h)
 	if err == nil {
@@ -178,7 +189,7 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 		return result, err
 	}
 	result = s.describe(e, old, beat, end.Position)
-	result.Through, result.Fenced = end.Time(), verdict == failover.Safe
+	result.Through, result.Fenced = end.Time(), fenced
 	result.Probation = request.Planned && beat.Waiting && s.Exec != ""
 	if end.Epoch == old.Number && end.TXID >= beat.TXID {
 		result.Lossless = beat.Complete
@@ -186,13 +197,17 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 		// A file's own time can be later than commits that it lacks.
 		result.Through = cmp.Or(beat.Through, result.Through).UTC()
 	}
-	if result.Lossless {
-		return result, nil
+	if !result.Lossless && request.Planned {
+		return result, errUnconfirmed(old)
 	}
-	if result.MaxLoss = max(0, time.Since(result.Through).Seconds()); request.Planned {
-		err = errkind.Refuse("%s did not confirm that every commit is replicated: see its log, and end any write transaction or application outside --exec there", old.Host)
+	if result.Synchronous, err = s.findTail(ctx, succession, right, end, request); err != nil {
+		return result, err
 	}
-	return result, err
+	result.Lossless = result.Lossless || result.Synchronous
+	if !result.Lossless {
+		result.MaxLoss = max(0, time.Since(result.Through).Seconds())
+	}
+	return result, linkLease()
 }
 
 // describe returns what every promotion says. beat is the last heartbeat of old.

@@ -10,6 +10,8 @@ import (
 
 // assess records whether this standby could take over now.
 func (s *Standby) assess(ctx context.Context) {
+	unwritable := s.Disk.Writable()
+	s.update(func() { s.unwritable = unwritable != nil })
 	if !s.Automatic {
 		return
 	}
@@ -18,7 +20,7 @@ func (s *Standby) assess(ctx context.Context) {
 		err = errors.New("its file is not restored yet")
 	}
 	if err == nil {
-		err = s.Disk.Writable()
+		err = unwritable
 		if err == nil {
 			err = s.copy.CheckReaders()
 		}
@@ -29,18 +31,19 @@ func (s *Standby) assess(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unfit, s.assessed = err, time.Now()
-	s.Fit.Store(s.blocker() == nil)
 }
 
 // waitingFor names what must happen before `status` and the primary count on the standby. The caller holds s.mu.
 func (s *Standby) waitingFor() string {
+	view, link := s.Upstream.View(), s.Receiver.State()
+	streams := view.Link != nil && !view.Down && !s.unwritable
 	switch {
 	case !s.HasReported(): // until then, a primary that stops does not seal its file
 		return "its first report to reach the bucket"
-	case s.Automatic && s.Upstream.View().Alone:
+	case s.Automatic && view.Alone:
 		return "the primary to shorten the lease that it had without standbys"
-	case s.Upstream.View().Uncounted:
-		return "the primary to count its promise: if this lasts, check --peer-address, the token and the firewall"
+	case streams && !link.Named && link.Spare == "" && link.Err == nil:
+		return "the primary to name it as its standby"
 	}
 	return ""
 }
@@ -48,6 +51,8 @@ func (s *Standby) waitingFor() string {
 // blocker says why the standby could not take over, or is nil. The caller holds s.mu.
 func (s *Standby) blocker() error {
 	switch {
+	case s.barred != nil:
+		return s.barred
 	case !s.Automatic:
 		return errors.New("it runs `follow`, and takes over only after `promote`")
 	case s.failure != nil:

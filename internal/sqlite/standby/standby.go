@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -18,12 +20,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const maxRetryWait = time.Minute
 
-// Standby keeps a readable copy of the database. Only health runs on other goroutines.
+// Standby keeps a readable copy of the database. Only health and the link run on other goroutines.
 type Standby struct {
 	*host.Host
 	promotions <-chan Request
@@ -40,13 +43,22 @@ type Standby struct {
 	programsChecked time.Time
 	programsErr     error
 
-	mu       sync.Mutex
-	position replica.Position
-	ready    bool
-	current  time.Time // when the file last had everything that the bucket had
-	failure  error
-	unfit    error // why it could not be the primary
-	assessed time.Time
+	log      *commitlog.Contents // of a promotion that is under way
+	tail     localfile.Tail      // what the file lacks of that
+	stored   string              // the ID of the log that it has put into the bucket
+	suspects atomic.Bool         // the link says that the primary is dead
+
+	mu         sync.Mutex
+	position   replica.Position
+	ready      bool
+	current    time.Time // when the file last had everything that the bucket had
+	failure    error
+	unfit      error // why it could not be the primary
+	unwritable bool  // its disk is
+	assessed   time.Time
+	barred     error        // what a takeover from the silent primary would lose
+	judged     time.Time    // when it last read the succession
+	unnamed    stream.State // the link at that time, unless the bucket called its log current
 
 	claimed uint64 // the epoch of a promotion that is under way
 }
@@ -60,29 +72,50 @@ func New(n *host.Host) *Standby {
 }
 
 // Close closes the files.
-func (s *Standby) Close() { s.copy.Close() }
+func (s *Standby) Close() {
+	s.Receiver.Retire()
+	s.closeLog()
+	s.copy.Close()
+}
+
+func (s *Standby) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
 
 // Run runs a standby, and the primary that a promotion turns it into.
 func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 	s := New(n)
 	defer s.Close()
 	s.promotions = promotions
-	defer n.Fit.Store(false)
 	if _, err := s.history(ctx); err != nil { // wrong credentials are an error now, and an alarm later
 		return err
 	}
 	n.Stretched = 0
+	if reports, _ := n.Replica.Reports(ctx, []string{n.Dir.Node}); len(reports) > 0 && reports[0].Newcomer { // it was restarted while it waited
+		n.Newcomer.Store(true)
+	}
 	n.ReportHealth(s.health)
 	n.Log.Info("following", "url", n.Replica.URL(), "path", n.Shown)
 	advice, stopWatching := make(chan failover.Advice, 1), func() {}
 	if n.Automatic {
-		stopWatching = routine.Background(ctx, func(ctx context.Context) { n.Observer.Run(ctx, func(a failover.Advice) { routine.Offer(advice, a) }) })
+		stopWatching = routine.Background(ctx, func(ctx context.Context) {
+			advise := func(a failover.Advice) { routine.Offer(advice, a) }
+			defer routine.Background(ctx, func(ctx context.Context) { s.watchLink(ctx, advise) })()
+			n.Observer.Run(ctx, advise)
+		})
 	}
 	defer stopWatching()
 	s.promoted = stopWatching
+	n.Receiver.Peer = stream.Peer{Dial: n.Dial, Node: n.Dir.Node, Rank: s.rank, Primary: func() *replica.Link { return n.Upstream.View().Link }}
 	for {
+		n.Receiver.Start(ctx) // again after a promotion that has failed
 		began := time.Now()
 		err := s.poll(ctx)
+		if err == nil {
+			err = s.tendSilence(ctx)
+		}
 		if errors.Is(err, errkind.ErrRefused) {
 			return err
 		}
@@ -117,7 +150,7 @@ func (s *Standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 		case request := <-s.promotions:
 			return s.servePromotion(ctx, request)
 		case a := <-advice:
-			if !s.copy.Usable() || s.restores > 0 || a == failover.Claim && s.defers() {
+			if !s.copy.Usable() || s.restores > 0 || !s.mayBeDue() || a == failover.Claim && s.defers() {
 				continue
 			}
 			if a == failover.Prepare {
@@ -131,6 +164,15 @@ func (s *Standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 			}
 		}
 	}
+}
+
+// mayBeDue reports whether advice is worth requests. It is not while the primary streams, or just after a refusal.
+func (s *Standby) mayBeDue() (due bool) {
+	if s.suspects.Load() {
+		return true
+	}
+	s.update(func() { due = s.barred == nil || time.Since(s.judged) > storeAfter })
+	return due
 }
 
 // defers reports whether this standby leaves the promotion to others. One that lacks only
@@ -185,12 +227,17 @@ func (s *Standby) health() health.Health {
 			a = replica.Alarm{Name: replica.AlarmBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", primary.Owner.Host)}
 			h.Relayed = true
 		}
+		if a.Name == replica.AlarmNoPrimary && s.barred != nil {
+			a.Message += "; " + s.barred.Error()
+		}
 		h.Alarms = append(h.Alarms, a)
 	}
 	if lag > s.MaxLag && s.claimed > 0 && !h.Has(replica.AlarmNoPrimary) { // it does not poll during a promotion
 		h.Raise(replica.AlarmNoPrimary, fmt.Errorf("this host has claimed epoch %d and is taking over", s.claimed))
 	}
-	if err := s.blocker(); err != nil {
+	link := s.Receiver.State()
+	h.Synchronous, h.Spare = link.Current, link.Spare != "" && s.blocker() == nil
+	if err := cmp.Or(s.blocker(), s.linkBlocker()); err != nil {
 		h.FailoverReason = err.Error()
 	}
 	h.FailoverReady = h.FailoverReason == ""

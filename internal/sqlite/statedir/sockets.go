@@ -1,6 +1,7 @@
 package statedir
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -110,6 +111,33 @@ func (d *Dir) ServeControl(ctx context.Context, routes http.Handler) (stop func(
 
 // CallControl sends a request to the process that manages db. It returns ErrNotRunning if there is none.
 func CallControl[Request, Reply any](ctx context.Context, db, route string, request Request, reply *Reply) error {
+	return reachControl(ctx, db, func(socket string) error { return PostJSON(ctx, socket, route, request, reply) })
+}
+
+// UpgradeControl is CallControl for a route that takes the connection over. It returns none for another status than 101.
+func UpgradeControl(ctx context.Context, db, route string) (conn net.Conn, status int, err error) {
+	err = reachControl(ctx, db, func(socket string) (err error) {
+		conn, err = new(net.Dialer).DialContext(ctx, "unix", socket)
+		return err
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	_ = conn.SetDeadline(time.Now().Add(2 * socketTimeout))
+	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: localhost\r\n\r\n", route)
+	answer, err := http.ReadResponse(bufio.NewReader(conn), nil) //nolint:bodyclose // it ends with the connection
+	if err == nil && answer.StatusCode == http.StatusSwitchingProtocols {
+		return conn, answer.StatusCode, conn.SetDeadline(time.Time{})
+	}
+	_ = conn.Close()
+	if err != nil {
+		return nil, 0, err
+	}
+	return nil, answer.StatusCode, ErrUnknownRoute
+}
+
+// reachControl calls send until it finds the control socket.
+func reachControl(ctx context.Context, db string, send func(socket string) error) error {
 	dir, err := os.Open(db + layout.StateSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return ErrNotRunning
@@ -118,7 +146,7 @@ func CallControl[Request, Reply any](ctx context.Context, db, route string, requ
 	}
 	defer dir.Close()
 	for deadline := time.Now().Add(2 * socketTimeout); time.Now().Before(deadline); {
-		err := PostJSON(ctx, socketPath(dir, controlSocket), route, request, reply)
+		err := send(socketPath(dir, controlSocket))
 		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
 			return err
 		}

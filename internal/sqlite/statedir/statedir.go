@@ -29,6 +29,7 @@ const (
 	stoppingFile  = "stopping" // tells the next process that the lock is worth waiting for
 	inspectPrefix = "inspect-"
 
+	CommitLogDir    = "commits"
 	SealReadersFile = "seal-readers.json"
 
 	// Every release removes these with Litestream's local files, because of their prefix.
@@ -59,6 +60,7 @@ type State struct {
 	Checksum     uint64           `json:"checksum,omitempty,string"`
 	Updating     bool             `json:"updating,omitempty"` // the file may be torn; without a Checksum, it is discarded
 	SchemaOffset uint32           `json:"schema_offset,omitempty"`
+	Replayed     bool             `json:"replayed,omitempty"` // it is not torn, but has the commits of a log beyond its position
 }
 
 // Discarded reports whether a standby's file waits to be overwritten.

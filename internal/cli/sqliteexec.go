@@ -1,0 +1,68 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite"
+)
+
+func newSQLiteExecCmd(env Env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "exec DB -- COMMAND [ARGUMENT...]",
+		Short: "Run a cron job or a console on the primary, and skip it elsewhere",
+		Long: `Run COMMAND if this host is the primary of DB. Its commits wait for the standby, as the application's do.
+On any other host, do nothing and exit with 0, so that every host can have the same cron job.
+
+The exit code is that of COMMAND. If the host stops being the primary meanwhile, COMMAND is stopped and the exit code is 4.`,
+		Example: `  holdfast sqlite exec app.db -- ./send-invoices
+  holdfast sqlite exec storage/ -- bin/rails console`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if cmd.ArgsLenAtDash() != 1 || len(args) < 2 {
+				return errors.New("expected the database, two dashes and a command, as in `holdfast sqlite exec app.db -- ./send-invoices`")
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			command := exec.CommandContext(context.WithoutCancel(cmd.Context()), args[1], args[2:]...)
+			command.Stdin, command.Stdout, command.Stderr = env.Stdin, env.Stdout, env.Stderr
+			signals := make(chan os.Signal, 1)
+			signal.Notify(signals, syscall.SIGTERM, syscall.SIGHUP)
+			if !isTerminal(env.Stdin) { // a terminal sends it to the command too
+				signal.Notify(signals, syscall.SIGINT)
+			}
+			defer signal.Stop(signals)
+			return execResult(env, args[0], sqlite.Exec(cmd.Context(), args[0], command, signals))
+		},
+	}
+}
+
+func execResult(env Env, path string, err error) error {
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, sqlite.ErrNotPrimary):
+		if isTerminal(env.Stdin) {
+			fmt.Fprintf(env.Stderr, "Skipped: this host is not the primary of %s.\n", path)
+		}
+		return nil
+	case errors.Is(err, sqlite.ErrPrimaryEnded):
+		return withCode(exitRefused, err)
+	case !exited:
+		return sqliteError(err)
+	}
+	if status := exit.Sys().(syscall.WaitStatus); status.Signaled() {
+		return withCode(128+int(status.Signal()), errSilent)
+	}
+	return withCode(exit.ExitCode(), errSilent)
+}

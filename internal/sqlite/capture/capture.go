@@ -1,0 +1,234 @@
+// Package capture turns the commits to a primary's files into the records of a stream.
+package capture
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+)
+
+// reviewPeriod is the time between two looks for databases that have come or gone.
+const reviewPeriod = 250 * time.Millisecond
+
+// Config describes the files of a primary.
+type Config struct {
+	// Root is the directory, or the single file, whose name is "".
+	Root      string
+	Directory bool
+	// Members returns the names of the databases that the primary has open, and Member the connection to one or nil.
+	Members func() []string
+	Member  func(name string) *dbfile.DB
+	// Ungated is called after another program's commit.
+	Ungated func()
+}
+
+// Files implements stream.Source for one run of a primary.
+type Files struct {
+	Config
+	gated atomic.Uint64
+
+	mu       sync.Mutex
+	byName   map[string]*file
+	byWAL    map[gate.FileID]*file
+	retired  []*dbfile.Tail
+	begun    *stream.Session // every member has a tail in it
+	reviewed time.Time
+}
+
+// New opens nothing yet.
+func New(c Config) *Files {
+	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}}
+}
+
+// Close must follow that of the stream, and the end of this process's connections to the files. c may be nil.
+func (c *Files) Close() {
+	if c == nil {
+		return
+	}
+	for _, f := range c.list() {
+		f.lock()
+		f.tail.Close()
+		f.session = nil
+		f.unlock()
+	}
+	for _, t := range c.retired {
+		t.Close()
+	}
+}
+
+func (c *Files) update(change func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	change()
+}
+
+func (c *Files) list() (all []*file) {
+	c.update(func() { all = slices.Collect(maps.Values(c.byName)) })
+	return all
+}
+
+func (c *Files) named(name string) (f *file) {
+	c.update(func() {
+		if c.byName[name] == nil {
+			path := filepath.Join(c.Root, name)
+			c.byName[name] = &file{files: c, name: name, path: path, tail: dbfile.NewTail(path), turn: make(chan struct{}, 1)}
+		}
+		f = c.byName[name]
+	})
+	return f
+}
+
+func (c *Files) hasBegun(s *stream.Session) (begun bool) {
+	c.update(func() { begun = c.begun == s })
+	return begun
+}
+
+// nameOf returns the name of the database at path, if the primary replicates that or is about to.
+func (c *Files) nameOf(path string) (name string, ours bool) {
+	if !c.Directory {
+		return "", path == c.Root
+	}
+	name, inside := strings.CutPrefix(path, strings.TrimSuffix(c.Root, "/")+"/")
+	return name, inside && layout.MayBeMember(name)
+}
+
+// Owns reports whether path is one of the databases, or the WAL of one.
+func (c *Files) Owns(path string) bool {
+	name, ours := c.nameOf(strings.TrimSuffix(path, "-wal"))
+	return ours && c.Member(name) != nil
+}
+
+// Gated returns the number of commits that have waited for a standby.
+func (c *Files) Gated() uint64 { return c.gated.Load() }
+
+// Begin implements stream.Source.
+func (c *Files) Begin(s *stream.Session) error {
+	for _, name := range c.Members() {
+		if err := c.named(name).begin(s); err != nil {
+			return err
+		}
+	}
+	c.update(func() { c.begun = s })
+	return nil
+}
+
+// Poll implements stream.Source.
+func (c *Files) Poll(s *stream.Session) {
+	var review bool
+	c.update(func() {
+		if review = c.Directory && c.begun == s && time.Since(c.reviewed) > reviewPeriod; review {
+			c.reviewed = time.Now()
+		}
+	})
+	if review {
+		for _, name := range c.Members() {
+			c.named(name)
+		}
+	}
+	for _, f := range c.list() {
+		f.poll(s, review)
+	}
+}
+
+// Settled implements stream.Source.
+func (c *Files) Settled(s *stream.Session) (sequence uint64, ok bool) {
+	sequence = s.Sent() // first, because a file is unsettled before it appends
+	for _, f := range c.list() {
+		switch state := f.progress.Load(); {
+		case state == nil || state.session != s:
+		case state.starting:
+			return 0, false
+		case state.unsettled > 0:
+			sequence = min(sequence, state.unsettled-1)
+		}
+	}
+	return sequence, true
+}
+
+// Flush implements stream.Source.
+func (c *Files) Flush() error {
+	var failures []error
+	for _, f := range c.list() {
+		failures = append(failures, dbfile.FlushWAL(f.path))
+	}
+	return errors.Join(failures...)
+}
+
+// Admit implements stream.Source.
+func (c *Files) Admit(s *stream.Session, w gate.Write) bool {
+	id, err := w.File()
+	if err != nil {
+		return uninspected(s, err)
+	}
+	var f *file
+	c.update(func() { f = c.byWAL[id] })
+	if f != nil {
+		return f.admit(s, w, id)
+	}
+	path, err := w.Path()
+	if err != nil {
+		return uninspected(s, err)
+	}
+	database, isWAL := strings.CutSuffix(path, "-wal")
+	switch name, ours := c.nameOf(database); {
+	case ours && isWAL:
+		return c.named(name).admit(s, w, id)
+	case ours && w.Offset == 0:
+		return c.admitFirstPage(s, w, name)
+	}
+	return true
+}
+
+// uninspected lets a write continue only once the bucket no longer calls the standby current.
+func uninspected(s *stream.Session, err error) bool {
+	if errors.Is(err, gate.ErrWithdrawn) {
+		return false
+	}
+	s.Unprotect(err)
+	return s.Await(failover.Uncovered)
+}
+
+// admitFirstPage catches a commit that has no frames. The next session begins when the bucket has that file, which is then in WAL mode.
+func (c *Files) admitFirstPage(s *stream.Session, w gate.Write, name string) bool {
+	if db := c.Member(name); db != nil && !isLost(db) { // a checkpoint
+		return true
+	}
+	page, err := w.Data()
+	if err != nil {
+		return uninspected(s, err)
+	}
+	inWALMode, pages, isDatabase := dbfile.FirstPage(page)
+	var streamed bool
+	c.update(func() { streamed = c.byName[name] != nil })
+	if !isDatabase || inWALMode && (pages <= 1 || streamed) {
+		return true
+	}
+	c.awaitMember(s, name)
+	s.Break(fmt.Errorf("the new database %s is not in WAL mode yet", name))
+	return s.Await(failover.Uncovered)
+}
+
+func isLost(db *dbfile.DB) bool {
+	_, err := db.WAL()
+	return errors.Is(err, dbfile.ErrReplaced)
+}
+
+// awaitMember holds a write to whatever has replaced a database, until the primary has let that one go.
+// Usually the primary stops instead, and the standby takes over with every acknowledged commit.
+func (c *Files) awaitMember(s *stream.Session, name string) {
+	for db := c.Member(name); db != nil && isLost(db) && !s.HasEnded(); db = c.Member(name) {
+		time.Sleep(reviewPeriod / 10)
+	}
+}

@@ -1,0 +1,263 @@
+package capture
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync/atomic"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+)
+
+// maxWhole is the size of the largest new database that the stream carries. A larger one reaches the standby through the bucket.
+const maxWhole = 32 << 20
+
+// file is one database. It is the dbfile.Sink of its own tail.
+type file struct {
+	files      *Files
+	name, path string
+	progress   atomic.Pointer[progress]
+
+	turn    chan struct{} // a lock for the rest; a wait for a sync.Mutex would stop the simulator's clock
+	tail    *dbfile.Tail
+	wal     gate.FileID
+	session *stream.Session // that the tail's position belongs to
+	failed  bool            // that session lacks a commit
+	record  commitlog.Record
+	last    uint64 // the sequence number of the last finished change
+	foreign bool   // the change has a page that is not holdfast's or Litestream's
+	offered bool   // the write at the gate is the reason for the change
+}
+
+// progress is what a mark must know about a file.
+type progress struct {
+	session   *stream.Session
+	starting  bool
+	unsettled uint64 // the first record of a change that other connections may not see yet, or 0
+}
+
+func (f *file) lock()   { f.turn <- struct{}{} }
+func (f *file) unlock() { <-f.turn }
+
+// begin starts at the end of a database that the session's first mark will find in the bucket.
+func (f *file) begin(s *stream.Session) error {
+	f.lock()
+	defer f.unlock()
+	if s.HasEnded() {
+		return stream.ErrEnded
+	}
+	if f.session == s {
+		return nil
+	}
+	if err := f.open(); err != nil {
+		return err
+	}
+	if err := f.tail.Skip(); err != nil {
+		return err
+	}
+	f.session, f.failed = s, false
+	f.progress.Store(&progress{session: s, starting: !f.tail.Started()})
+	return nil
+}
+
+func (f *file) open() error {
+	if err := f.tail.Open(); err != nil {
+		return err
+	}
+	wal, err := gate.IdentifyFile(fmt.Sprint("/proc/self/fd/", f.tail.WAL().Fd()))
+	if err != nil {
+		return err
+	}
+	f.files.update(func() {
+		delete(f.files.byWAL, f.wal)
+		f.files.byWAL[wal], f.files.byName[f.name] = f, f
+	})
+	f.wal = wal
+	return nil
+}
+
+// sendWhole starts a database that is new, or that has a new WAL.
+func (f *file) sendWhole(s *stream.Session) error {
+	if db := f.files.Member(f.name); db != nil && isLost(db) {
+		return dbfile.ErrReplaced
+	}
+	f.session, f.failed = s, false
+	if layout.FileSize(f.path) > maxWhole {
+		return fmt.Errorf("it is new, and larger than %d MB", maxWhole>>20)
+	}
+	if err := f.open(); err != nil {
+		return err
+	}
+	return f.tail.SendWhole(f)
+}
+
+// settle follows each use of the tail.
+func (f *file) settle(s *stream.Session, err error) {
+	if err != nil && !errors.Is(err, dbfile.ErrReplaced) && !errors.Is(err, gate.ErrWithdrawn) {
+		f.failed = true
+		s.Break(fmt.Errorf("read the commits of %s: %w", f.path, err))
+		return
+	}
+	if p := f.progress.Load(); p != nil && (p.unsettled > 0 || p.starting) && f.tail.Settled() {
+		f.progress.Store(&progress{session: s})
+	}
+}
+
+// poll skips a file that the gate is reading. With review, it also looks whether the file has come or gone.
+func (f *file) poll(s *stream.Session, review bool) {
+	select {
+	case f.turn <- struct{}{}:
+		defer f.unlock()
+	default:
+		return
+	}
+	if s.HasEnded() {
+		return
+	}
+	if f.session == s && !f.failed {
+		f.settle(s, f.tail.Poll(f))
+	}
+	if !review || f.session == s && (f.failed || f.tail.InPlace()) {
+		return
+	}
+	switch isMember := f.files.Member(f.name) != nil; {
+	case isMember:
+		if err := f.sendWhole(s); !errors.Is(err, fs.ErrNotExist) { // otherwise it is just being deleted
+			f.settle(s, err)
+		}
+	case !layout.Exists(f.path):
+		f.forget(s)
+	}
+}
+
+// forget drops a database that was deleted or renamed.
+func (f *file) forget(s *stream.Session) {
+	if f.session == s {
+		_, _ = s.Append(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Delete}, File: f.name}) // otherwise the session has ended
+	}
+	f.session = nil
+	f.progress.Store(nil)
+	f.files.update(func() {
+		delete(f.files.byWAL, f.wal)
+		delete(f.files.byName, f.name)
+		if !f.tail.Release() {
+			f.files.retired = append(f.files.retired, f.tail)
+		}
+	})
+}
+
+// admit handles a write to the WAL with the given identity.
+func (f *file) admit(s *stream.Session, w gate.Write, wal gate.FileID) bool {
+	for {
+		sequence, err := f.offer(s, w, wal)
+		switch {
+		case errors.Is(err, gate.ErrWithdrawn):
+			return false
+		case errors.As(err, new(inspectionError)):
+			return uninspected(s, err)
+		case errors.Is(err, dbfile.ErrReplaced):
+			f.files.awaitMember(s, f.name)
+			continue
+		case err != nil:
+			return s.Await(failover.Uncovered)
+		}
+		return sequence == 0 || s.Await(sequence)
+	}
+}
+
+// inspectionError is a failure to read the page of a write.
+type inspectionError struct{ error }
+
+func (e inspectionError) Unwrap() error { return e.error }
+
+// offer returns the last record of the commit that w ends, or 0 if w need not wait.
+func (f *file) offer(s *stream.Session, w gate.Write, wal gate.FileID) (sequence uint64, err error) {
+	f.lock()
+	defer f.unlock()
+	switch {
+	case s.HasEnded():
+		return 0, stream.ErrEnded
+	case f.session == s && f.failed:
+		return 0, dbfile.ErrMissedCommits
+	case f.session == s && f.wal == wal:
+	case f.session != s && !f.files.hasBegun(s): // the session's first mark covers it
+		return 0, nil
+	default:
+		err = f.sendWhole(s)
+		if err == nil && f.wal != wal {
+			err = errors.New("a program writes to a WAL that was deleted")
+		}
+		f.settle(s, err)
+		if err != nil {
+			return 0, err
+		}
+	}
+	isCommit, err := f.tail.Offer(w.Offset, w.Size, func() ([]byte, error) {
+		page, err := w.Data()
+		if err != nil {
+			return nil, inspectionError{err}
+		}
+		f.offered = true
+		return page, nil
+	}, f)
+	f.offered = false
+	if errors.As(err, new(inspectionError)) {
+		return 0, err
+	}
+	f.settle(s, err)
+	if !isCommit {
+		return 0, err
+	}
+	f.files.gated.Add(1)
+	return f.last, err
+}
+
+// Begin implements dbfile.Sink.
+func (f *file) Begin() {
+	f.progress.Store(&progress{session: f.session, starting: !f.tail.Started(), unsettled: f.session.Sent() + 1})
+	f.record = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true}, File: f.name, Data: f.record.Data[:0]}
+	f.foreign = false
+}
+
+// Page implements dbfile.Sink.
+func (f *file) Page(number uint32, data []byte) error {
+	if len(f.record.Data) >= commitlog.MaxPages {
+		if _, err := f.session.Append(&f.record); err != nil {
+			return err
+		}
+		f.record.First, f.record.Data = false, f.record.Data[:0]
+	}
+	if !f.offered && !f.foreign {
+		db := f.files.Member(f.name)
+		f.foreign = db != nil && !db.IsOwnPage(number)
+	}
+	f.record.AddPage(number, data)
+	return nil
+}
+
+// Finish implements dbfile.Sink. A commit to a file that was overwritten would corrupt the standby's.
+func (f *file) Finish(c dbfile.Change) (err error) {
+	if db := f.files.Member(f.name); db != nil && db.IsOverwrittenNow() {
+		return dbfile.ErrReplaced
+	}
+	f.record.Last, f.record.Change = true, c
+	if f.last, err = f.session.Append(&f.record); err != nil {
+		return err
+	}
+	if f.foreign && c.From.Salt == c.To.Salt { // the change into a new WAL repeats pages of the application
+		f.session.CountUngated()
+		f.files.Ungated()
+	}
+	return nil
+}
+
+// Undo implements dbfile.Sink.
+func (f *file) Undo() error {
+	_, err := f.session.Append(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Undo}, File: f.name})
+	return err
+}

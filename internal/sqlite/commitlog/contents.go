@@ -1,0 +1,137 @@
+package commitlog
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Contents is a log that nothing appends to any more. The caller must call Close.
+type Contents struct {
+	ID string
+
+	entries []entry // without a gap
+	files   []*os.File
+}
+
+// entry is a record whose pages stay on the disk.
+type entry struct {
+	Header
+	file    string
+	encoded *io.SectionReader
+}
+
+// ReadID returns the ID of the log in dir, or "" if there is none.
+func ReadID(dir string) string {
+	names, _ := os.ReadDir(dir) // a log that cannot be read proves nothing
+	for _, name := range names {
+		if f, err := os.Open(filepath.Join(dir, name.Name())); err == nil {
+			id := readID(bufio.NewReader(f))
+			_ = f.Close()
+			if id != "" {
+				return id
+			}
+		}
+	}
+	return ""
+}
+
+func readID(from *bufio.Reader) string {
+	line, _ := from.ReadSlice('\n') // a file without one has no ID
+	id, isLog := strings.CutPrefix(string(line), magic)
+	id, isWhole := strings.CutSuffix(id, "\n")
+	if !isLog || !isWhole {
+		return ""
+	}
+	return id
+}
+
+// Open reads the log with the given ID in dir.
+func Open(dir, id string) (*Contents, error) {
+	names, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	var files []*os.File
+	for _, name := range names {
+		f, err := os.Open(filepath.Join(dir, name.Name()))
+		if err != nil {
+			(&Contents{files: files}).Close()
+			return nil, err
+		}
+		files = append(files, f)
+	}
+	return Scan(id, files...)
+}
+
+// Scan reads a log from its segments, or from one file with the result of Reader. Close closes them, and so does an error.
+func Scan(id string, files ...*os.File) (*Contents, error) {
+	c := &Contents{ID: id, files: files}
+	var runs [][]entry
+	for _, f := range files {
+		run, err := scanSegment(f, id)
+		if err != nil {
+			c.Close()
+			return nil, fmt.Errorf("read %s: %w", f.Name(), err)
+		}
+		if len(run) > 0 {
+			runs = append(runs, run)
+		}
+	}
+	slices.SortFunc(runs, func(a, b []entry) int { return cmp.Compare(a[0].Sequence, b[0].Sequence) })
+	for _, run := range runs {
+		if n := len(c.entries); n > 0 && c.entries[n-1].Sequence+1 != run[0].Sequence { // the earlier ones were spare
+			c.entries = nil
+		}
+		c.entries = append(c.entries, run...)
+	}
+	return c, nil
+}
+
+// scanSegment stops at a torn record, and at what is left from the segment's last use.
+func scanSegment(f io.ReaderAt, id string) (run []entry, err error) {
+	from := bufio.NewReaderSize(io.NewSectionReader(f, 0, 1<<62), 256<<10)
+	if readID(from) != id {
+		return nil, nil
+	}
+	for offset := int64(len(magic) + len(id) + 1); ; {
+		r, encoded, err := Read(from, id)
+		if errors.Is(err, ErrDamaged) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			return run, nil
+		} else if err != nil {
+			return nil, err
+		}
+		if len(run) > 0 && r.Sequence != run[len(run)-1].Sequence+1 {
+			return run, nil
+		}
+		run = append(run, entry{r.Header, r.File, io.NewSectionReader(f, offset, int64(len(encoded)))})
+		offset += int64(len(encoded))
+	}
+}
+
+// Close closes the files. c may be nil.
+func (c *Contents) Close() {
+	if c == nil {
+		return
+	}
+	for _, f := range c.files {
+		_ = f.Close()
+	}
+}
+
+// Reader returns the log as one segment.
+func (c *Contents) Reader() io.Reader {
+	parts := []io.Reader{strings.NewReader(magic + c.ID + "\n")}
+	for _, e := range c.entries {
+		parts = append(parts, e.reader())
+	}
+	return io.MultiReader(parts...)
+}
+
+func (e entry) reader() io.Reader { return io.NewSectionReader(e.encoded, 0, e.encoded.Size()) }

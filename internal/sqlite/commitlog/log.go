@@ -1,0 +1,160 @@
+package commitlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+)
+
+const (
+	magic = "holdfast commit log 1 " // followed by the log's ID and a newline
+
+	// Segments are filled with zeros and used again, because a flush that changes no file size is several times faster.
+	firstSegment   = 256 << 10
+	largestSegment = 4 << 20
+	spareSegments  = 4
+)
+
+// Log is a standby's log, open for writing. It is not safe for concurrent use.
+type Log struct {
+	ID string
+
+	dir      string
+	segments []*segment // in use, oldest first
+	spare    []*segment
+	created  int
+}
+
+type segment struct {
+	*os.File
+	size, used int64
+	last       uint64 // the sequence number of its last record
+}
+
+// Create replaces any log in dir with an empty one.
+func Create(dir, id string) (*Log, error) {
+	if err := Remove(dir); err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := atomicfile.SyncDir(filepath.Dir(dir)); err != nil {
+		return nil, err
+	}
+	l := &Log{ID: id, dir: dir}
+	if err := l.roll(); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// Remove deletes the log in dir, if there is one.
+func Remove(dir string) error {
+	files, _ := os.ReadDir(dir) // the last step reports a failure
+	for _, f := range files {
+		if err := os.Remove(filepath.Join(dir, f.Name())); err != nil {
+			return err
+		}
+	}
+	if err := os.Remove(dir); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Close leaves the files.
+func (l *Log) Close() {
+	for _, s := range slices.Concat(l.segments, l.spare) {
+		_ = s.Close()
+	}
+}
+
+func (l *Log) current() *segment { return l.segments[len(l.segments)-1] }
+
+// Append adds a record, which is durable after Flush. The log is unusable after an error.
+func (l *Log) Append(h Header, encoded []byte) error {
+	if s := l.current(); s.used+int64(len(encoded)) > s.size && s.last > 0 {
+		if err := l.Flush(); err != nil {
+			return err
+		}
+		if err := l.roll(); err != nil {
+			return err
+		}
+	}
+	s := l.current()
+	if _, err := s.WriteAt(encoded, s.used); err != nil {
+		return err
+	}
+	s.used, s.last = s.used+int64(len(encoded)), h.Sequence
+	if h.Kind != Mark {
+		return nil
+	}
+	if err := l.Flush(); err != nil { // only the mark shows that the earlier records are not needed
+		return err
+	}
+	l.trim(h.Covered)
+	return nil
+}
+
+// Flush makes every record durable.
+func (l *Log) Flush() error {
+	if err := unix.Fdatasync(int(l.current().Fd())); err != nil {
+		return fmt.Errorf("flush %s: %w", l.current().Name(), err)
+	}
+	return nil
+}
+
+// roll continues in a spare segment or a new one.
+func (l *Log) roll() error {
+	header := []byte(magic + l.ID + "\n")
+	if n := len(l.spare) - 1; n >= 0 {
+		s := l.spare[n]
+		s.used, s.last = int64(len(header)), 0
+		l.segments, l.spare = append(l.segments, s), l.spare[:n]
+		return nil
+	}
+	var disk unix.Statfs_t
+	if unix.Statfs(l.dir, &disk) == nil && disk.Blocks > 0 && uint64(len(l.segments))*largestSegment > disk.Bavail*uint64(disk.Bsize) {
+		return fmt.Errorf("%w: the log may take half of the free space, and the bucket lacks what it holds", unix.ENOSPC)
+	}
+	f, err := os.OpenFile(filepath.Join(l.dir, fmt.Sprint(l.created)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	s := &segment{File: f, size: min(int64(firstSegment)<<min(l.created, 8), largestSegment), used: int64(len(header))}
+	l.segments, l.created = append(l.segments, s), l.created+1
+	block := make([]byte, 4096) // larger writes would leave large folios in the page cache, each of which a flush writes whole
+	copy(block, header)
+	for range s.size / int64(len(block)) {
+		if _, err := f.Write(block); err != nil {
+			return err
+		}
+		clear(block)
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(l.dir)
+}
+
+// trim frees the segments that have no record after covered.
+func (l *Log) trim(covered uint64) {
+	for len(l.segments) > 1 && l.segments[0].last <= covered {
+		s := l.segments[0]
+		l.segments = l.segments[1:]
+		if len(l.spare) < spareSegments {
+			l.spare = append(l.spare, s)
+			continue
+		}
+		_ = s.Close()
+		_ = os.Remove(s.Name()) // otherwise the next log removes it
+	}
+}

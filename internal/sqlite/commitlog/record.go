@@ -1,0 +1,124 @@
+// Package commitlog is the stream of a primary's commits: its records, and the log in which a standby keeps
+// them until the bucket has them. docs/reference/formats.md describes the format.
+package commitlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// Kind says what a record means.
+type Kind uint8
+
+// The kinds of records.
+const (
+	Pages  Kind = iota + 1 // a part of a change to File
+	Undo                   // the last change to File has failed on the primary
+	Delete                 // File no longer exists
+	Mark                   // the bucket's position Uploaded has every change up to the record Covered
+	Ping                   // has no sequence number, and is never stored
+)
+
+// MaxPages is the size at which a change continues in another record.
+const MaxPages = 128 << 10
+
+const maxRecord = 4 * MaxPages
+
+// ErrDamaged means that bytes are no record of this log.
+var ErrDamaged = errors.New("damaged record")
+
+// Header is the part of a record that has a fixed size.
+type Header struct {
+	Sequence uint64 // rises by one, from 1
+	Kind     Kind
+
+	First, Last bool // part of a change
+	PageSize    uint32
+	Change      dbfile.Change // in the last part
+
+	Covered  uint64
+	Uploaded replica.Position
+
+	Sent    int64 // a ping's time on the primary's clock
+	Current bool  // a ping says that the bucket names this standby as current
+	Named   bool  // or at least as the one that renews the lease
+}
+
+// Record is one step of the stream.
+type Record struct {
+	Header
+	File string // in a directory; empty for a single file
+	Data []byte // each page after its number, in 4 bytes
+}
+
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	headerSize = binary.Size(Header{})
+)
+
+// checksum covers the log's ID, so that nothing in a reused file, not even a page's contents, passes for a record.
+func checksum(log string, body []byte) uint32 {
+	return crc32.Update(crc32.Checksum([]byte(log), castagnoli), castagnoli, body)
+}
+
+// Encode returns a record of the given log as it is sent and stored.
+func (r *Record) Encode(log string) []byte {
+	out := make([]byte, 8, 8+headerSize+2+len(r.File)+len(r.Data))
+	out, _ = binary.Append(out, binary.BigEndian, &r.Header) // it has a fixed size
+	out = binary.BigEndian.AppendUint16(out, uint16(len(r.File)))
+	out = append(append(out, r.File...), r.Data...)
+	binary.BigEndian.PutUint32(out, uint32(len(out)-8))
+	binary.BigEndian.PutUint32(out[4:], checksum(log, out[8:]))
+	return out
+}
+
+// Read returns the next record of a log, and its encoding. The record's Data is a part of that.
+func Read(from io.Reader, log string) (r Record, encoded []byte, err error) {
+	var prefix [8]byte
+	if _, err := io.ReadFull(from, prefix[:]); err != nil {
+		return r, nil, err
+	}
+	size := int(binary.BigEndian.Uint32(prefix[:]))
+	if size < headerSize+2 || size > maxRecord {
+		return r, nil, ErrDamaged
+	}
+	encoded = append(make([]byte, 0, 8+size), prefix[:]...)[:8+size]
+	body := encoded[8:]
+	if _, err := io.ReadFull(from, body); err != nil {
+		return r, nil, err
+	}
+	if checksum(log, body) != binary.BigEndian.Uint32(prefix[4:]) {
+		return r, nil, ErrDamaged
+	}
+	_, _ = binary.Decode(body, binary.BigEndian, &r.Header) // the size was checked
+	name, rest := int(binary.BigEndian.Uint16(body[headerSize:])), body[headerSize+2:]
+	if name > len(rest) {
+		return r, nil, ErrDamaged
+	}
+	r.File, r.Data = string(rest[:name]), rest[name:]
+	return r, encoded, r.validate()
+}
+
+func (r *Record) validate() error {
+	switch {
+	case r.Kind < Pages || r.Kind > Ping:
+		return fmt.Errorf("%w: kind %d", ErrDamaged, r.Kind)
+	case r.File != "" && !dbfile.ValidName(r.File):
+		return fmt.Errorf("%w: it names the file %q", ErrDamaged, r.File)
+	case len(r.Data) > 0 && (r.PageSize == 0 || r.PageSize > 1<<16 || len(r.Data)%(4+int(r.PageSize)) != 0):
+		return fmt.Errorf("%w: %d bytes in pages of %d", ErrDamaged, len(r.Data), r.PageSize)
+	}
+	return nil
+}
+
+// AddPage appends a page to the record.
+func (r *Record) AddPage(number uint32, page []byte) {
+	r.PageSize = uint32(len(page))
+	r.Data = append(binary.BigEndian.AppendUint32(r.Data, number), page...)
+}

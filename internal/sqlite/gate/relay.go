@@ -1,0 +1,85 @@
+package gate
+
+import (
+	"cmp"
+	"encoding/gob"
+	"errors"
+	"io"
+	"sync"
+	"syscall"
+)
+
+// Only an ancestor may read a process's memory on many hosts. So the parent of a command that holdfast
+// has not started inspects each write itself, and relays it.
+
+type relayedWrite struct {
+	Offset, Size int64
+	File         FileID
+	Path         string
+	Data         []byte
+	Error        string // why the write could not be inspected
+}
+
+// Relay has the other end of conn admit the gate's writes. It returns when conn ends.
+// From then on, each process that reaches the gate is killed.
+func (g *Gate) Relay(conn io.ReadWriter) {
+	g.held = func(thread int) { _ = syscall.Kill(thread, syscall.SIGKILL) }
+	var turn sync.Mutex
+	writes, admitted := gob.NewEncoder(conn), make(chan struct{})
+	go g.Serve(func(w Write) bool {
+		r, err := inspectAll(w)
+		if errors.Is(err, ErrWithdrawn) {
+			return false
+		}
+		turn.Lock()
+		defer turn.Unlock()
+		if writes.Encode(r) != nil {
+			return false
+		}
+		_, open := <-admitted
+		return open
+	})
+	defer close(admitted)
+	for answer := make([]byte, 1); ; admitted <- struct{}{} {
+		if _, err := io.ReadFull(conn, answer); err != nil {
+			return
+		}
+	}
+}
+
+func inspectAll(w Write) (relayedWrite, error) {
+	file, fileErr := w.File()
+	path, pathErr := w.Path()
+	data, dataErr := w.Data()
+	r, err := relayedWrite{Offset: w.Offset, Size: w.Size, File: file, Path: path, Data: data}, cmp.Or(fileErr, pathErr, dataErr)
+	if err != nil {
+		r.Error = err.Error()
+	}
+	return r, err
+}
+
+// ServeRelay is the other end of Relay. It returns when conn ends, or when admit has refused a write.
+func ServeRelay(conn io.ReadWriter, admit Admit) {
+	for writes := gob.NewDecoder(conn); ; {
+		var r relayedWrite
+		if writes.Decode(&r) != nil {
+			return
+		}
+		var err error
+		if r.Error != "" {
+			err = errors.New(r.Error)
+		}
+		w := Write{
+			Offset: r.Offset, Size: r.Size,
+			File: func() (FileID, error) { return r.File, err },
+			Path: func() (string, error) { return r.Path, err },
+			Data: func() ([]byte, error) { return r.Data, err },
+		}
+		if !admit(w) {
+			return
+		}
+		if _, err := conn.Write([]byte{1}); err != nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,85 @@
+package standby
+
+import (
+	"context"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+)
+
+// fenceWriter returns once the last writer can acknowledge no further commit, as far as this host can bring that about.
+// It fails unless this host may then take over. Every request follows the claim.
+func (s *Standby) fenceWriter(ctx context.Context, claim *replica.Epoch, succession *failover.Succession, claimed failover.Instant, request Request) (right failover.Right, fenced bool, err error) {
+	verdict := failover.Safe
+	right = s.rightIn(*succession, request.AllowDataLoss)
+	if request.automatic { // otherwise the primary may be stopping its application, whose last commits need this standby
+		s.Receiver.Fence()
+	}
+	switch onlyLinkLease := right == failover.HasLog && succession.Beat.Lease() > 0; {
+	case request.automatic && right == failover.NoRight:
+		return right, false, errNotDue
+	case !request.automatic || !onlyLinkLease:
+		if succession.Beat, verdict, err = s.AwaitHandover(ctx, claim, succession.Writer, claimed, request.patience); err != nil {
+			return right, false, err
+		}
+	}
+	s.Receiver.Fence()
+	right = s.rightIn(*succession, request.AllowDataLoss)
+	fenced = verdict == failover.Safe && !succession.LeaseIsOthers(s.Candidate(succession.Writer))
+	return right, fenced, s.requireRight(ctx, *succession, right, fenced, request)
+}
+
+// requireRight fails for a takeover that nobody has asked for and that may lose commits, or leave a primary acknowledging them.
+func (s *Standby) requireRight(ctx context.Context, succession failover.Succession, right failover.Right, fenced bool, request Request) error {
+	old := succession.Writer
+	switch {
+	case request.automatic && !fenced:
+		return errkind.Refuse("nothing stops the application on %s: run `holdfast sqlite run` there too, or promote by hand", old.Host)
+	case right == failover.AllUploaded, right == failover.HasLog, right == failover.LogIsStored: // the gate holds any further commit
+		return nil
+	case request.Planned:
+		return errUnconfirmed(old)
+	case !fenced || right == failover.IsLone:
+		if err := s.RequireSilent(ctx, old, succession.Beat); err != nil {
+			return err
+		}
+	}
+	switch {
+	case right == failover.NoRight:
+		return errkind.Refuse("%s", s.ExplainLoss(succession))
+	case right == failover.Asynchronous && !fenced && !request.AllowDataLoss && !request.AtStart:
+		return errkind.Refuse("nothing shows that the application on %s has stopped, and what it commits after a takeover is lost. Power that host off, and add --allow-data-loss", old.Host)
+	}
+	return nil
+}
+
+func errUnconfirmed(old *replica.Epoch) error {
+	return errkind.Refuse("%s did not confirm that every commit is replicated: see its log, and end any write transaction or application outside --exec there", old.Host)
+}
+
+// findTail finds the commits in the recorded standby's log that the file, which is at end, still lacks.
+// It reports whether the file and those are all that the application has acknowledged.
+func (s *Standby) findTail(ctx context.Context, succession failover.Succession, right failover.Right, end replica.Point, request Request) (complete bool, err error) {
+	if right == failover.AllUploaded {
+		return false, nil
+	}
+	if s.log, err = s.OpenLog(ctx, succession); err == nil && s.log != nil {
+		s.tail, err = s.copy.Missing(ctx, s.log, end)
+	}
+	needed := right == failover.HasLog || right == failover.LogIsStored
+	switch {
+	case err == nil:
+		return needed, nil
+	case needed && !request.AllowDataLoss:
+		return false, errkind.Refuse("%w. Start %s, or add --allow-data-loss to `holdfast sqlite promote` to give its last commits up", err, succession.Writer.Host)
+	}
+	s.Log.Warn("going on without the commit log", "error", err)
+	s.closeLog()
+	return false, nil
+}
+
+func (s *Standby) closeLog() {
+	s.log.Close()
+	s.log, s.tail = nil, nil
+}

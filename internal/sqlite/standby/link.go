@@ -1,0 +1,158 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	suspicionPoll = 25 * time.Millisecond
+	// storeAfter is the silence after which a standby that has not taken over puts its log into the bucket.
+	storeAfter = 3 * time.Second
+)
+
+// rank tells the primary how well this standby could replace it.
+func (s *Standby) rank() stream.Rank {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case !s.ready || s.unwritable || !s.HasReported():
+		return stream.CannotStream
+	case s.unfit != nil || time.Since(s.current) > s.MaxLag:
+		return stream.CannotLead
+	case !s.Automatic:
+		return stream.NeedsPromotion
+	}
+	return stream.TakesOver
+}
+
+// watchLink advises from the link alone, which shows a dead primary long before its heartbeats do.
+func (s *Standby) watchLink(ctx context.Context, advise func(failover.Advice)) {
+	for wait.Sleep(ctx, suspicionPoll) {
+		advice := s.judgeLink(ctx)
+		s.suspects.Store(advice == failover.Claim)
+		if advice != failover.Follow {
+			advise(advice)
+		} else {
+			wait.Sleep(ctx, failover.PingPeriod-suspicionPoll)
+		}
+	}
+}
+
+func (s *Standby) judgeLink(ctx context.Context) failover.Advice {
+	primary, state := s.Upstream.View().Link, s.Receiver.State()
+	if primary == nil || primary.Renewal == 0 || !s.mayBeNamed(state) {
+		return failover.Follow
+	}
+	suspicion := failover.Suspicion{Silent: s.Clock() - state.Heard, Lease: replica.Seconds(primary.Renewal), FenceAfter: s.FenceAfter}
+	if suspicion.Advice() == failover.Follow {
+		return failover.Follow
+	}
+	suspicion.Answers = stream.Runs(ctx, s.Dial, primary, suspicion.Lease/4)
+	suspicion.Silent = s.Clock() - s.Receiver.State().Heard
+	return suspicion.Advice()
+}
+
+// mayBeNamed reports whether the bucket may call this standby's log current.
+func (s *Standby) mayBeNamed(state stream.State) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return state.Log != "" && (state.Log != s.unnamed.Log || state.Heard != s.unnamed.Heard)
+}
+
+// judge reads the succession, and remembers why this standby may not take over.
+func (s *Standby) judge(ctx context.Context, h replica.History, consent bool) (failover.Succession, failover.Right, error) {
+	state := s.Receiver.State()
+	var known failover.Succession
+	guess := routine.Start(func() (err error) { // nearly always the writer
+		known, err = s.ReadSuccession(ctx, h.Current, replica.Heartbeat{})
+		return err
+	})
+	writer, beat, err := s.Replica.LastWriter(ctx, h.Current)
+	if err := cmp.Or(err, guess()); err != nil {
+		return known, failover.NoRight, err
+	}
+	if writer.Number != h.Current.Number {
+		if known, err = s.ReadSuccession(ctx, writer, beat); err != nil {
+			return known, failover.NoRight, err
+		}
+	}
+	known.Beat = beat
+	right := s.rightIn(known, consent)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.barred, s.judged = nil, time.Now()
+	if right == failover.NoRight && !beat.Alive() {
+		s.barred = errors.New(s.ExplainLoss(known))
+	}
+	if right != failover.HasLog {
+		s.unnamed = state
+	}
+	return known, right, nil
+}
+
+func (s *Standby) rightIn(succession failover.Succession, consent bool) failover.Right {
+	c := s.Candidate(succession.Writer)
+	c.Consent = c.Consent || consent
+	return failover.Judge(succession, c)
+}
+
+// tendSilence looks after a standby whose primary is gone while it has not taken over. It finds out what keeps
+// it from that. If it is the current standby, it stores its log, from which any host can then take over.
+func (s *Standby) tendSilence(ctx context.Context) error {
+	view, state := s.Upstream.View(), s.Receiver.State()
+	var judged time.Time
+	s.update(func() {
+		if judged = s.judged; !view.Down || s.HearsPrimary() {
+			s.barred = nil
+		}
+	})
+	if !view.Down || s.known.Current == nil || s.Clock()-state.Heard < storeAfter || time.Since(judged) < storeAfter {
+		return nil
+	}
+	succession, right, err := s.judge(ctx, s.known, false)
+	if err != nil || right != failover.HasLog || s.stored == state.Log || s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil {
+		return err
+	}
+	s.Receiver.Retire()
+	defer s.Receiver.Start(ctx)
+	log, err := s.OpenLog(ctx, succession)
+	if err != nil || log == nil {
+		return err
+	}
+	defer log.Close()
+	if err := s.Replica.StoreLog(ctx, log.ID, log.Reader()); err != nil {
+		return fmt.Errorf("store the commit log: %w", err)
+	}
+	s.stored = log.ID
+	s.Log.Warn("the primary is gone, so its last commits were stored in the bucket for whichever host takes over", "primary", succession.Writer.Host)
+	return nil
+}
+
+// linkBlocker says why commits do not wait for this standby, or is nil.
+func (s *Standby) linkBlocker() error {
+	view, state := s.Upstream.View(), s.Receiver.State()
+	switch {
+	case state.Current, s.Async && state.Spare == "":
+		return nil
+	case view.Link == nil:
+		return errors.New("the primary runs holdfast 1.0 or earlier, whose commits wait for no standby: upgrade it")
+	case view.Link.Unprotected != "" && !s.Async:
+		return errors.New("the primary's commits wait for no standby: " + view.Link.Unprotected)
+	case state.Spare != "":
+		return errors.New(state.Spare)
+	case state.Err != nil:
+		return state.Err
+	}
+	return errors.New("commits do not wait for it yet")
+}

@@ -1,0 +1,290 @@
+package stream
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/link"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	// deadLink is the silence after which a standby connects again.
+	deadLink  = 3 * time.Second
+	dialLimit = 2 * time.Second
+	// sparePause is the time between two attempts of a standby that the primary does not need or accept.
+	sparePause = time.Second
+)
+
+// State is what a standby knows about its link.
+type State struct {
+	Log     string           // the ID of its commit log, if it has one
+	Heard   failover.Instant // the last message in that log's session, or the start of this process
+	Met     bool             // this process has received such a message
+	Named   bool             // the connected primary says that the bucket names this standby
+	Current bool             // as the current one
+	Spare   string           // why the primary does not need it
+	Err     error            // why the last attempt to connect has failed
+}
+
+// Peer is what a Receiver needs of its standby. It may change while the Receiver is fenced.
+type Peer struct {
+	Dial    link.Dialer
+	Node    string
+	Primary func() *replica.Link // nil if there is none to connect to
+	Rank    func() Rank
+}
+
+// Receiver is a standby's end. It continues only a log that it has begun itself, so no
+// restart can undo a Fence. Start, Fence and Retire belong to one goroutine.
+type Receiver struct {
+	Peer
+	Clock failover.Clock
+	Dir   string // of the commit log
+
+	stop func()         // nil while it is fenced
+	log  *commitlog.Log // nil unless it can be continued
+	last uint64         // in log
+
+	mu    sync.Mutex
+	state State
+}
+
+// NewReceiver returns a fenced receiver with the log of an earlier process, which may have answered a ping just now.
+func NewReceiver(dir string, clock failover.Clock) *Receiver {
+	return &Receiver{Clock: clock, Dir: dir, state: State{Log: commitlog.ReadID(dir), Heard: clock()}}
+}
+
+// State is safe for concurrent use.
+func (r *Receiver) State() State {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state
+}
+
+func (r *Receiver) update(change func(*State)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change(&r.state)
+}
+
+// Start keeps connecting to the primary. It ends a Fence.
+func (r *Receiver) Start(ctx context.Context) {
+	if r.stop == nil {
+		r.stop = routine.Background(ctx, r.run)
+	}
+}
+
+// Fence returns once the standby confirms no commit and renews no lease. Its log no longer changes.
+func (r *Receiver) Fence() State {
+	if r.stop != nil {
+		r.stop()
+		r.stop = nil
+	}
+	return r.State()
+}
+
+// Retire is a Fence that lasts for the present log.
+func (r *Receiver) Retire() {
+	r.Fence()
+	r.closeLog()
+}
+
+// Discard deletes the log of a host that has become the primary.
+func (r *Receiver) Discard() {
+	r.Retire()
+	_ = r.replaceLog("") // otherwise the next log replaces it
+	r.update(func(s *State) { s.Spare, s.Err = "", nil })
+}
+
+func (r *Receiver) closeLog() {
+	if r.log != nil {
+		r.log.Close()
+	}
+	r.log, r.last = nil, 0
+}
+
+func (r *Receiver) run(ctx context.Context) {
+	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
+		pause = failover.PingPeriod
+		primary, rank := r.Primary(), r.Rank()
+		if primary == nil || rank == CannotStream && r.log == nil {
+			continue
+		}
+		spare, err := r.connect(ctx, primary, rank)
+		r.update(func(s *State) {
+			s.Named, s.Current = false, false
+			if ctx.Err() == nil {
+				s.Spare, s.Err = spare, err
+			}
+		})
+		if spare != "" || err != nil && r.Clock()-r.State().Heard > 10*time.Second {
+			pause = sparePause
+		}
+	}
+}
+
+// connect returns no error for a session that has ended, because the next attempt shows what is wrong.
+func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank) (spare string, err error) {
+	h := hello{Version: wireVersion, Node: r.Node, Rank: rank, Log: r.State().Log, Resume: r.log != nil, Last: r.last}
+	dialing, cancel := context.WithTimeout(ctx, dialLimit)
+	defer cancel()
+	conn, err := r.Dial(dialing, primary)
+	if err != nil {
+		return "", fmt.Errorf("it cannot connect to the primary (%w): open that port between the hosts, or give each its --peer-address", err)
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	from := bufio.NewReaderSize(conn, 64<<10)
+	w, err := greet(conn, from, h, time.Now().Add(greetingLimit))
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("the primary does not answer on the link: %w", err)
+	case w.Refused != "":
+		return "", fmt.Errorf("the primary refuses the link: %s", w.Refused)
+	case w.Spare != "":
+		return w.Spare, r.replaceLog("")
+	case w.Log == "":
+		return "", nil
+	case r.log == nil || w.Log != r.log.ID:
+		if err := r.replaceLog(w.Log); err != nil {
+			return "", err
+		}
+	}
+	r.update(func(s *State) { s.Spare, s.Err = "", nil })
+	return "", r.receive(conn, from)
+}
+
+func greet(conn net.Conn, from *bufio.Reader, h hello, deadline time.Time) (welcome, error) {
+	_ = conn.SetDeadline(deadline)
+	defer func() { _ = conn.SetDeadline(time.Time{}) }()
+	if err := sendLine(conn, h); err != nil {
+		return welcome{}, err
+	}
+	return readLine[welcome](from)
+}
+
+// replaceLog deletes the log, which the primary has shown not to need, and begins another unless id is empty.
+func (r *Receiver) replaceLog(id string) (err error) {
+	r.closeLog()
+	r.update(func(s *State) { s.Log = "" })
+	if id == "" {
+		return commitlog.Remove(r.Dir)
+	}
+	if r.log, err = commitlog.Create(r.Dir, id); err != nil {
+		return fmt.Errorf("it cannot create its commit log: %w", err)
+	}
+	r.update(func(s *State) { s.Log, s.Heard = id, r.Clock() })
+	return nil
+}
+
+type received struct {
+	commitlog.Header
+	encoded []byte
+}
+
+// answerer sends the answers of one connection.
+type answerer struct {
+	conn  net.Conn
+	rank  func() Rank
+	turn  chan struct{} // a lock; a wait for a sync.Mutex would stop the simulator's clock
+	state answer
+}
+
+func (a *answerer) send(change func(*answer)) {
+	a.turn <- struct{}{}
+	defer func() { <-a.turn }()
+	change(&a.state)
+	a.state.Rank = a.rank()
+	_ = binary.Write(a.conn, binary.BigEndian, &a.state) // the next read fails too
+}
+
+// receive answers pings at once, so that a slow disk is not taken for a dead host. It returns only a failure of the log.
+func (r *Receiver) receive(conn net.Conn, from *bufio.Reader) error {
+	answers := &answerer{conn: conn, rank: r.Rank, turn: make(chan struct{}, 1), state: answer{Flushed: r.last}}
+	records, id, next := make(chan received, 4096), r.log.ID, r.last+1
+	stored := routine.Start(func() error {
+		err := r.store(records, answers)
+		_ = conn.Close()
+		for range records {
+			continue
+		}
+		return err
+	})
+	_ = conn.SetDeadline(time.Now().Add(deadLink))
+	for {
+		record, encoded, err := commitlog.Read(from, id)
+		if err != nil || record.Kind != commitlog.Ping && record.Sequence != next {
+			break
+		}
+		r.update(func(s *State) {
+			s.Heard, s.Met = r.Clock(), true
+			if record.Kind == commitlog.Ping {
+				s.Named, s.Current = record.Named, record.Current
+			}
+		})
+		if record.Kind == commitlog.Ping {
+			_ = conn.SetDeadline(time.Now().Add(deadLink))
+			answers.send(func(a *answer) { a.Ping = record.Sent })
+			continue
+		}
+		records <- received{record.Header, encoded}
+		next++
+	}
+	_ = conn.Close()
+	close(records)
+	if err := stored(); err != nil {
+		r.closeLog()
+		return fmt.Errorf("it cannot write its commit log: %w", err)
+	}
+	return nil
+}
+
+// store appends the records that are waiting, and confirms them with one flush.
+func (r *Receiver) store(records <-chan received, answers *answerer) error {
+	unflushed := false
+	for record := range records {
+		if err := r.log.Append(record.Header, record.encoded); err != nil {
+			return err
+		}
+		r.last, unflushed = record.Sequence, unflushed || record.Kind != commitlog.Pages || record.Last
+		if len(records) > 0 {
+			continue
+		}
+		if unflushed {
+			if err := r.log.Flush(); err != nil {
+				return err
+			}
+		}
+		unflushed = false
+		answers.send(func(a *answer) { a.Flushed = record.Sequence })
+	}
+	return nil
+}
+
+// Runs reports whether the process of a primary runs and leads, or is too busy to say. It waits for up to limit.
+func Runs(ctx context.Context, dial link.Dialer, primary *replica.Link, limit time.Duration) bool {
+	if primary == nil {
+		return false
+	}
+	deadline := time.Now().Add(limit)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	conn, err := dial(ctx, primary)
+	if err != nil {
+		return errors.Is(err, link.ErrBusy)
+	}
+	defer func() { _ = conn.Close() }()
+	_, err = greet(conn, bufio.NewReader(conn), hello{Version: wireVersion, Probe: true}, deadline)
+	return err == nil || !time.Now().Before(deadline)
+}

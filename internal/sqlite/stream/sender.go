@@ -1,0 +1,303 @@
+package stream
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+)
+
+// Source reads the commits of a primary's files. It is safe for concurrent use.
+type Source interface {
+	// Begin has the commits from now on appended to s. It may be called again until it succeeds.
+	Begin(s *Session) error
+	// Poll appends the commits that have passed no gate.
+	Poll(s *Session)
+	// Admit appends the commit that w ends, if any, and returns the result of Session.Await.
+	Admit(s *Session, w gate.Write) bool
+	// Settled returns the last record up to which other connections can see every commit.
+	// ok is false while a commit that was under way at Begin may be missing.
+	Settled(s *Session) (sequence uint64, ok bool)
+	// Flush makes every commit durable on this host.
+	Flush() error
+}
+
+// Config is what a Sender needs of its primary.
+type Config struct {
+	Replica   *replica.Replica
+	Clock     failover.Clock
+	Log       *slog.Logger
+	Instance  string
+	Lease     failover.Holder
+	LinkLease time.Duration
+	// Secure returns a position in the bucket that has every earlier commit.
+	Secure func(context.Context) (replica.Position, error)
+	// RequireNoClaim lists the claims.
+	RequireNoClaim func(context.Context) error
+	// Changed is called when the result of Describe may have.
+	Changed func()
+}
+
+// Sender is the primary's end, for one run. It stands between the Keeper and the lease. It is safe for concurrent use.
+type Sender struct {
+	Config
+	recordNow routine.Signal
+	recordKey failover.Instant // only one goroutine at a time writes records
+	jobs      sync.WaitGroup
+	lookups   chan struct{} // a lock for reading a stranger's report
+
+	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
+	mu          sync.Mutex
+	quorum      failover.Quorum
+	until       failover.Instant
+	source      Source
+	life        context.Context // nil until Start
+	end         func()
+	admitting   context.Context // from Start until Stop
+	stop        func()
+	session     *Session
+	changed     chan struct{} // is closed and replaced
+	stopped     bool          // no further commit may pass
+	unprotected error
+	ungated     uint64
+	keys        map[string]string // of the standbys, by node
+	wanted      Rank              // of a standby for which the session was ended
+	wantedUntil failover.Instant
+}
+
+// NewSender returns a sender that only passes the lease on.
+func NewSender(c Config) *Sender {
+	return &Sender{
+		Config: c, quorum: failover.Quorum{Lease: c.LinkLease}, recordNow: routine.NewSignal(), lookups: make(chan struct{}, 1),
+		changed: make(chan struct{}), keys: map[string]string{}, end: func() {}, stop: func() {},
+	}
+}
+
+// Reset stores that there is no standby. It must precede the run's first heartbeat and its listing of the claims.
+func (s *Sender) Reset(ctx context.Context) error { return s.write(ctx, replica.Standby{}) }
+
+// Start accepts standbys. Without a source, it only tells them that a primary runs.
+func (s *Sender) Start(source Source) {
+	life, end := context.WithCancel(context.Background())
+	admitting, stop := context.WithCancel(life)
+	s.update(func() { s.life, s.end, s.admitting, s.stop, s.source = life, end, admitting, stop, source })
+	if source == nil {
+		return
+	}
+	s.jobs.Go(func() { routine.Every(life, failover.PingPeriod, s.tick) })
+	s.jobs.Go(func() { s.keepRecord(life) })
+}
+
+// Admitting returns a context that ends with Stop, or nil before Start.
+func (s *Sender) Admitting() (ctx context.Context) {
+	s.read(func() { ctx = s.admitting })
+	return ctx
+}
+
+// Stop ends the stream, after which no commit passes. The standby keeps hearing from this host until Close.
+func (s *Sender) Stop() {
+	s.update(func() {
+		s.stopped = true
+		s.stop()
+	})
+}
+
+// spawn starts a job that Close waits for, unless that was called.
+func (s *Sender) spawn(job func()) {
+	s.read(func() {
+		if s.life.Err() == nil {
+			s.jobs.Go(job)
+		}
+	})
+}
+
+// Close disconnects the standby, and leaves the record in the bucket as it is.
+func (s *Sender) Close() {
+	s.Stop()
+	s.update(func() { s.end() })
+	s.jobs.Wait()
+}
+
+// update applies a change, and then whatever the quorum makes of it.
+func (s *Sender) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	if s.session != nil && s.quorum.Standby().Log != s.session.standby.Log {
+		s.session.end()
+		s.session = nil
+	}
+	if until := s.quorum.Until(); until != s.until {
+		s.until = until
+		s.Lease.Shorten(until)
+		s.Lease.Renew(until)
+	}
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+func (s *Sender) read(look func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	look()
+}
+
+// await waits until done, which runs under s.mu. It reports false if ctx ends first.
+func (s *Sender) await(ctx context.Context, done func() bool) bool {
+	for {
+		s.mu.Lock()
+		ok, changed := done(), s.changed
+		s.mu.Unlock()
+		if ok {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// Renew implements failover.Holder.
+func (s *Sender) Renew(until failover.Instant) { s.update(func() { s.quorum.Renewed(until) }) }
+
+// Shorten implements failover.Holder.
+func (s *Sender) Shorten(until failover.Instant) { s.update(func() { s.quorum.Shortened(until) }) }
+
+// Admit implements gate.Admit. It also holds a write while the lease has expired, for the programs that no guard pauses.
+func (s *Sender) Admit(w gate.Write) bool {
+	var session *Session
+	var stopped bool
+	s.await(context.Background(), func() bool {
+		session, stopped = s.session, s.stopped
+		return stopped || s.until == 0 || s.Clock() < s.until
+	})
+	if stopped || session == nil {
+		return !stopped
+	}
+	return s.source.Admit(session, w)
+}
+
+// Confirm returns once the standby, if there is one, has every commit so far. It reports false if ctx or the run ends first.
+func (s *Sender) Confirm(ctx context.Context) bool {
+	var session *Session
+	s.read(func() { session = s.session })
+	if session == nil {
+		return true
+	}
+	s.source.Poll(session)
+	return session.awaitWithin(ctx, session.Sent())
+}
+
+// Protect records why commits of the application may pass no gate, or nil if they all do.
+func (s *Sender) Protect(gap error) {
+	var news bool
+	s.update(func() {
+		if news = (gap == nil) != (s.unprotected == nil); news {
+			s.unprotected = gap
+			s.quorum.Protect(gap == nil)
+		}
+	})
+	if !news {
+		return
+	}
+	s.recordNow.Send()
+	s.Changed()
+	if gap != nil && !errors.Is(gap, ErrAsynchronous) {
+		s.Log.Warn("commits cannot wait for a standby, so none takes over by itself", "reason", gap)
+	}
+}
+
+// ErrAsynchronous is the gap that the user has chosen.
+var ErrAsynchronous = errors.New("it runs with --async")
+
+// Describe adds the state of the stream to a heartbeat's link.
+func (s *Sender) Describe(l *replica.Link) {
+	s.read(func() {
+		l.Standby, l.Ungated, l.Renewal = s.quorum.Stored(), s.ungated, s.LinkLease.Seconds()
+		if s.unprotected != nil {
+			l.Unprotected = s.unprotected.Error()
+		}
+	})
+}
+
+// HasCurrentStandby reports whether the bucket is known to name one.
+func (s *Sender) HasCurrentStandby() (current bool) {
+	s.read(func() { current = s.quorum.Stored().Current })
+	return current
+}
+
+func (s *Sender) tick() {
+	s.update(func() {
+		s.quorum.Tick()
+		if s.session != nil {
+			s.session.pingDue = true
+			s.session.sendNow.Send()
+		}
+	})
+	s.recordNow.Send()
+}
+
+// keepRecord stores each record that the quorum asks for.
+func (s *Sender) keepRecord(ctx context.Context) {
+	for s.recordNow.Await(ctx, time.Hour) {
+		var record, before replica.Standby
+		var due bool
+		var cause error
+		s.update(func() { record, due = s.quorum.Next() })
+		if !due || s.store(ctx, record) != nil { // the next tick tries again
+			continue
+		}
+		s.update(func() {
+			if s.session != nil {
+				before, cause = s.session.told, s.session.cause
+				s.session.told, s.session.pingDue = record, true
+				s.session.sendNow.Send()
+			}
+			s.quorum.Confirm(record)
+		})
+		s.Changed()
+		s.recordNow.Send()
+		key := s.recordKey
+		s.jobs.Go(func() { s.tidy(ctx, before, record, cause, key) })
+	}
+}
+
+// store flushes first, because a host that has given its standby up leads again after a reboot, with only what its disk has.
+func (s *Sender) store(ctx context.Context, record replica.Standby) error {
+	if record.Log != "" && !record.Current {
+		_ = s.source.Flush() // a disk that fails is no reason to wait for a dead standby
+	}
+	ctx, cancel := context.WithTimeout(ctx, 4*replica.RequestTimeout)
+	defer cancel()
+	if err := s.write(ctx, record); err != nil {
+		return err
+	}
+	return s.RequireNoClaim(ctx)
+}
+
+// write relies on the clock to order the records of an instance, which lives within one boot.
+func (s *Sender) write(ctx context.Context, record replica.Standby) error {
+	s.recordKey = max(s.recordKey+1, s.Clock())
+	return s.Replica.WriteStandby(ctx, s.Instance, s.recordKey, record)
+}
+
+// tidy logs a change and deletes the earlier records. Commits do not wait for it.
+func (s *Sender) tidy(ctx context.Context, before, record replica.Standby, cause error, key failover.Instant) {
+	switch {
+	case record.Current && !before.Current:
+		s.Log.Info("commits wait for a standby", "host", record.Host)
+	case before.Current && !record.Current && cause != nil:
+		s.Log.Warn("going on without the standby", "host", before.Host, "reason", cause)
+	case before.Current && !record.Current:
+		s.Log.Warn("going on without the standby", "host", before.Host, "reason", "it does not confirm commits")
+	}
+	_ = s.Replica.DeleteStandbys(ctx, s.Instance, key) // otherwise the next change deletes them
+}

@@ -1,0 +1,157 @@
+package stream
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
+)
+
+const (
+	// window bounds what the standby has not confirmed, and so the time for which a ping can wait behind it.
+	window = 1 << 20
+	// pollPeriod is the time between two looks for commits that have passed no gate.
+	pollPeriod = 20 * time.Millisecond
+	// A mark lets the standby drop the records that the bucket has. It costs a listing.
+	markBytes  = 8 << 20
+	markPeriod = time.Minute
+)
+
+// ErrEnded means that the session or the run has ended.
+var ErrEnded = errors.New("the stream has ended")
+
+// Session is the stream to one commit log. It outlasts a connection. It is safe for concurrent use.
+type Session struct {
+	sender  *Sender
+	standby replica.Standby
+	life    context.Context
+	end     func()
+	sendNow routine.Signal
+
+	reading     context.Context // of the files; ends with the session or with Sender.Stop
+	startReader sync.Once
+
+	// Guarded by sender.mu.
+	conn     net.Conn
+	backlog  [][]byte // the records after dropped
+	dropped  uint64
+	bytes    int // in backlog
+	unmarked int // appended since the last mark
+	pingDue  bool
+	rank     Rank
+	rankedAt failover.Instant // when rank last changed
+	told     replica.Standby  // the last confirmed record
+	cause    error            // why the session ends
+}
+
+// Append sends a record, and returns its sequence number. It waits while the standby is far behind.
+func (s *Session) Append(r *commitlog.Record) (sequence uint64, err error) {
+	appended := s.sender.await(s.reading, func() bool {
+		if s.sender.session != s || s.sender.stopped || s.bytes >= window {
+			return false
+		}
+		r.Sequence = s.sender.quorum.Append()
+		encoded := r.Encode(s.standby.Log)
+		s.backlog, s.bytes, s.unmarked = append(s.backlog, encoded), s.bytes+len(encoded), s.unmarked+len(encoded)
+		return true
+	})
+	if !appended {
+		return 0, ErrEnded
+	}
+	s.sendNow.Send()
+	return r.Sequence, nil
+}
+
+// Sent returns the sequence number of the last record.
+func (s *Session) Sent() (sequence uint64) {
+	s.sender.read(func() { sequence = s.dropped + uint64(len(s.backlog)) })
+	return sequence
+}
+
+// Await returns true once the commit that ends with a record may return, and false if it never may.
+// A commit that the standby cannot get waits with failover.Uncovered.
+func (s *Session) Await(sequence uint64) bool { return s.awaitWithin(context.Background(), sequence) }
+
+func (s *Session) awaitWithin(ctx context.Context, sequence uint64) (released bool) {
+	s.sender.await(ctx, func() bool {
+		released = s.sender.quorum.Released(s.standby.Log, sequence) && !s.sender.stopped
+		return released || s.sender.stopped
+	})
+	return released
+}
+
+// HasEnded reports whether no more records can be appended.
+func (s *Session) HasEnded() bool { return s.reading.Err() != nil }
+
+// Break ends the session as soon as the bucket allows. The standby then begins another one.
+func (s *Session) Break(cause error) {
+	s.sender.update(func() {
+		if s.sender.session == s && !s.sender.stopped {
+			s.cause = cause
+			s.sender.quorum.Break()
+		}
+	})
+	s.sender.recordNow.Send()
+}
+
+// Unprotect is Sender.Protect for a gap.
+func (s *Session) Unprotect(gap error) { s.sender.Protect(gap) }
+
+// CountUngated records that another program has committed.
+func (s *Session) CountUngated() { s.sender.read(func() { s.sender.ungated++ }) }
+
+// beginReading follows the standby's first answer, which shows that it has a log.
+func (s *Session) beginReading() {
+	s.startReader.Do(func() { s.sender.spawn(s.readCommits) })
+}
+
+func (s *Session) readCommits() {
+	source := s.sender.source
+	for source.Begin(s) != nil {
+		if !wait.Sleep(s.reading, failover.PingPeriod) {
+			return
+		}
+	}
+	s.sender.spawn(s.sendMarks)
+	routine.Every(s.reading, pollPeriod, func() { source.Poll(s) })
+}
+
+// sendMarks tells the standby what the bucket has. The first mark joins the log to the bucket's data.
+func (s *Session) sendMarks() {
+	var marked time.Time
+	for pause := time.Duration(0); wait.Sleep(s.reading, pause); pause = failover.PingPeriod {
+		var unmarked int
+		s.sender.read(func() { unmarked = s.unmarked })
+		if due := marked.IsZero() || unmarked > markBytes || unmarked > 0 && time.Since(marked) > markPeriod; !due {
+			continue
+		}
+		covered, ok := s.sender.source.Settled(s)
+		if !ok {
+			continue
+		}
+		uploaded, err := s.sender.Secure(s.reading)
+		if err != nil {
+			wait.Sleep(s.reading, time.Second)
+			continue
+		}
+		s.sender.read(func() { s.unmarked -= unmarked })
+		mark := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Mark, Covered: covered, Uploaded: uploaded}}
+		if _, err := s.Append(&mark); err != nil {
+			return
+		}
+		marked = time.Now()
+		s.sender.update(func() {
+			s.unmarked -= len(mark.Encode(s.standby.Log))
+			if s.sender.session == s {
+				s.sender.quorum.Aligned()
+			}
+		})
+	}
+}

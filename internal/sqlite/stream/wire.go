@@ -1,0 +1,70 @@
+// Package stream carries a primary's commits to one standby, and carries out the decisions of failover.Quorum.
+//
+// The standby connects and sends a hello, and the primary answers with a welcome. Both are lines of JSON.
+// The primary then sends commitlog's records and pings, and the standby sends answers.
+package stream
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+)
+
+const (
+	wireVersion   = 1
+	greetingLimit = 10 * time.Second
+)
+
+// Rank says how much a standby is worth as the one that commits wait for.
+type Rank uint8
+
+// The ranks.
+const (
+	CannotStream Rank = iota // it has no file yet, or cannot write to its disk
+	CannotLead               // for now
+	NeedsPromotion
+	TakesOver
+)
+
+type hello struct {
+	Version int    `json:"version"`
+	Probe   bool   `json:"probe,omitempty"` // it only asks whether a primary runs here
+	Node    string `json:"node,omitempty"`
+	Rank    Rank   `json:"rank,omitempty"`
+	Log     string `json:"log,omitempty"`    // the ID of the standby's commit log
+	Resume  bool   `json:"resume,omitempty"` // it can continue that log after the record Last
+	Last    uint64 `json:"last,omitempty"`
+}
+
+// welcome without any of its optional fields asks the standby to try again.
+type welcome struct {
+	Version int    `json:"version"`
+	Log     string `json:"log,omitempty"`     // to continue, or to begin in place of the standby's own
+	Spare   string `json:"spare,omitempty"`   // why the primary does not need this standby's link
+	Refused string `json:"refused,omitempty"` // why it does not accept it
+}
+
+// answer is what a standby sends after a flush and after a ping.
+type answer struct {
+	Flushed uint64 // every change that ends at or before this record is durable
+	Ping    int64  // the time in the last ping
+	Rank    Rank
+}
+
+func sendLine[T hello | welcome](to io.Writer, greeting T) error {
+	return json.NewEncoder(to).Encode(greeting)
+}
+
+func readLine[T hello | welcome](from *bufio.Reader) (greeting T, err error) {
+	line, err := from.ReadSlice('\n')
+	if err != nil {
+		return greeting, err
+	}
+	var header struct{ Version int }
+	if json.Unmarshal(line, &header) == nil && header.Version != wireVersion {
+		return greeting, fmt.Errorf("the other host has version %d of the link: upgrade holdfast", header.Version)
+	}
+	return greeting, json.Unmarshal(line, &greeting)
+}
