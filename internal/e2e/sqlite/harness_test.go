@@ -158,7 +158,10 @@ func (s *site) host() *host {
 	dir := filepath.Join(s.TempDir(), "a $b: é"+strings.Repeat("x", 80))
 	s.check(os.Mkdir(dir, 0o700))
 	h := &host{site: s, db: filepath.Join(dir, "app.db"), address: fmt.Sprint("127.0.0.1:", testenv.Port(s))}
-	h.env = []string{"PATH=/usr/bin:/bin", "HOME=" + dir, "HOLDFAST_LITESTREAM=" + s.litestream, "AWS_EC2_METADATA_DISABLED=true"}
+	h.env = []string{
+		"PATH=/usr/bin:/bin", "HOME=" + dir, "HOLDFAST_LITESTREAM=" + s.litestream, "AWS_EC2_METADATA_DISABLED=true",
+		"HOLDFAST_PEER_ADDRESS=127.0.0.1:0", // by default, the link listens on every interface
+	}
 	if s.s3 == nil {
 		return h
 	}
