@@ -27,7 +27,7 @@ func (s *site) group(size int) *group {
 	g := &group{site: s, log: filepath.Join(s.TempDir(), "commits")}
 	s.check(os.WriteFile(g.log, nil, 0o600))
 	for range size {
-		h := s.host()
+		h := s.host().wired()
 		h.env = append(h.env, "COMMIT_LOG="+g.log)
 		g.hosts = append(g.hosts, h.automatic(h.writer()))
 	}
@@ -51,7 +51,7 @@ func (g *group) primary(old *host) (primary *host) {
 	return primary
 }
 
-// settled waits until every host has a new commit of the primary, and returns the primary.
+// settled waits until every host has a new commit of the primary and a standby could take over, and returns the primary.
 func (g *group) settled() *host {
 	g.Helper()
 	primary := g.primary(nil).healthy()
@@ -60,7 +60,7 @@ func (g *group) settled() *host {
 		h.receives(value)
 		h.healthy()
 	}
-	return primary
+	return primary.answers("/health", http.StatusOK, `"failover_ready":true`)
 }
 
 type commit struct {
@@ -94,39 +94,29 @@ func (g *group) checkOneWriter() {
 	}
 }
 
-// keeps requires that every acknowledged row is in the winner's file or in one that the host kept.
-func (h *host) keeps(winner *host) {
+func (h *host) keepsFewFiles() {
 	h.Helper()
 	h.await("at most three kept files", func() bool {
 		kept, _ := filepath.Glob(h.db + ".old-*[0-9]")
 		return len(kept) <= 3
 	})
-	present := setOf(winner.rows() + h.keptRows(h))
-	for _, value := range h.acked() {
-		if !present[value] {
-			h.Fatalf("acknowledged row %s is nowhere", value)
-		}
-	}
 }
 
 // failures are ways to lose the primary. Each returns the way back.
 var failures = map[string]func(h *host) (undo func()){
 	"power cut": func(h *host) func() {
-		h.filter(func(*http.Request) bool { return h.swallow() })
+		rejoin := h.isolate()
 		h.kill()
 		return func() {
 			state := h.db + "-holdfast" // a copied state directory looks as it does after a reboot
 			h.copyFiles(state, state+".new")
 			h.check(os.RemoveAll(state))
 			h.check(os.Rename(state+".new", state))
-			h.reconnect()
+			rejoin()
 			h.automatic(h.writer())
 		}
 	},
-	"partition": func(h *host) func() {
-		h.filter(func(*http.Request) bool { return h.swallow() })
-		return h.reconnect
-	},
+	"partition": (*host).isolate,
 	"frozen holdfast": func(h *host) func() {
 		h.check(h.cmd.Process.Signal(syscall.SIGSTOP))
 		return func() { h.check(h.cmd.Process.Signal(syscall.SIGCONT)) }
@@ -156,7 +146,8 @@ func TestAutomaticFailover(t *testing.T) {
 				if got := g.restored().rows(); !strings.HasPrefix(winner.rows(), got) || !strings.Contains(got, fresh+" ") {
 					t.Fatalf("round %d: the restore is not the winner's history", len(gaps))
 				}
-				old.keeps(winner)
+				winner.hasAllOf(old)
+				old.keepsFewFiles()
 				old = winner
 			}
 			slices.Sort(gaps)
@@ -165,7 +156,8 @@ func TestAutomaticFailover(t *testing.T) {
 	}
 }
 
-func TestFormerPrimaryResumesAfterABucketOutage(t *testing.T) {
+// With its standby, the primary goes on. Without it, the application is paused, and no other host takes over.
+func TestPrimaryStaysThroughABucketOutage(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, pass := range map[string]func(*host, *http.Request) bool{
 		"refused":   func(*host, *http.Request) bool { return false },
@@ -178,14 +170,17 @@ func TestFormerPrimaryResumesAfterABucketOutage(t *testing.T) {
 			for _, h := range g.hosts {
 				h.filter(func(r *http.Request) bool { return pass(h, r) })
 			}
+			primary.answers("/health", 503, "bucket_unreachable").writes()
+			primary.undisturbed()
+			repair := g.cutLinks()
 			primary.answers("/health", 503, "the application is paused")
-			time.Sleep(15 * time.Second)
+			time.Sleep(10 * time.Second)
+			repair()
+			primary.writes() // the standby renews the lease again
 			for _, h := range g.hosts {
 				h.reconnect()
 			}
-			began := time.Now()
-			primary.writes()
-			if t.Log("writes again after", time.Since(began)); g.settled() != primary {
+			if g.settled() != primary {
 				t.Fatal("another host took over")
 			}
 			primary.answers("/health", 200, `"epoch":1`).stop()
@@ -225,14 +220,11 @@ func TestEveryHostLosesPower(t *testing.T) {
 	for _, h := range g.hosts {
 		undo = append(undo, failures["power cut"](h))
 	}
-	time.Sleep(failover.MinLease / 2) // the outage; after a shorter one, the standbys wait no longer than in a failover
+	time.Sleep(failover.MinLease / 2) // the outage
 	for _, powerOn := range undo {
 		powerOn()
 	}
-	if g.settled() != primary {
-		t.Error("a standby took over")
-	}
-	primary.hasAllOf(primary)
+	g.settled().hasAllOf(primary)
 }
 
 func TestPrimaryWithoutALeaseIsLeftAlone(t *testing.T) {

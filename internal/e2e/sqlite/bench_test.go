@@ -47,21 +47,16 @@ func BenchmarkFailover(b *testing.B) {
 
 // BenchmarkBucketOutage measures what an outage of 72 s does to an application that commits ten times a second.
 func BenchmarkBucketOutage(b *testing.B) {
-	for name, promises := range map[string]bool{"lease-only": false, "peer-address": true} {
-		b.Run(name, func(b *testing.B) {
-			f := onS3For(b).fleet("app.db")
-			f.promises = promises
-			primary := f.start(2)[0]
-			var worst time.Duration
-			for b.Loop() {
-				worst = max(worst, f.outage(72*time.Second, nothing))
-				f.ready()
-			}
-			b.ReportMetric(worst.Seconds(), "longest-gap-s")
-			b.ReportMetric(float64(strings.Count(primary.output(), "failed commit")), "failed-commits")
-			b.ReportMetric(float64(strings.Count(primary.output(), "application started")-1), "restarts")
-		})
+	f := onS3For(b).fleet("app.db")
+	primary := f.start(2)[0]
+	var worst time.Duration
+	for b.Loop() {
+		worst = max(worst, f.outage(72*time.Second, nothing))
+		f.ready()
 	}
+	b.ReportMetric(worst.Seconds(), "longest-gap-s")
+	b.ReportMetric(float64(strings.Count(primary.output(), "failed commit")), "failed-commits")
+	b.ReportMetric(float64(primary.starts()-1), "restarts")
 }
 
 // BenchmarkIdleCost counts the requests of an idle primary at --interval 10s, five minutes at a time.

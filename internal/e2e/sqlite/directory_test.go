@@ -55,11 +55,8 @@ func TestDirectoryFailsOverTogether(t *testing.T) {
 	a.run(0, "Nothing was lost", "promote", f.path(a), "--planned")
 	f.holds(a, f.commits())
 	f.ready()
-	safe := f.commit()
-	b.beside("cable.db").receives(safe.value)
-	f.ready()
 	a.kill()
-	f.holds(f.primary(a), []commit{safe})
+	f.holds(f.primary(a), f.commits())
 	f.launch(a)
 	f.ready()
 }

@@ -13,19 +13,24 @@ func nothing() {}
 
 // powerCut silences and kills a host. powerOn makes its state directory look as after a reboot.
 func (f *fleet) powerCut(h *host) (powerOn func()) {
-	h.filter(func(*http.Request) bool { return h.swallow() })
+	rejoin := h.isolate()
 	h.kill()
 	return func() {
-		state := h.db + "-holdfast"
-		if len(f.files) > 1 {
-			state = h.beside(".holdfast/catalog.db-holdfast").db
-		}
-		if present(state) && os.Rename(state, state+".old") == nil {
-			_ = exec.CommandContext(f.Context(), "cp", "-a", state+".old", state).Run() // the disk may be full
-			_ = os.RemoveAll(state + ".old")
-		}
-		h.reconnect()
+		f.reboot(h)
+		rejoin()
 		f.launch(h)
+	}
+}
+
+// reboot copies the state directory of a stopped host, which makes it another instance.
+func (f *fleet) reboot(h *host) {
+	state := h.db + "-holdfast"
+	if len(f.files) > 1 {
+		state = h.beside(".holdfast/catalog.db-holdfast").db
+	}
+	if present(state) && os.Rename(state, state+".old") == nil {
+		_ = exec.CommandContext(f.Context(), "cp", "-a", state+".old", state).Run() // the disk may be full
+		_ = os.RemoveAll(state + ".old")
 	}
 }
 

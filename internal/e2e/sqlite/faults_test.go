@@ -144,7 +144,7 @@ func TestStandbyIsPromotedDespiteLostFiles(t *testing.T) {
 	for _, file := range first {
 		s.check(os.Remove(file))
 	}
-	b.promote()
+	b.promoteWithLoss(b.db)
 	b.healthy().restored().has("a b ")
 }
 

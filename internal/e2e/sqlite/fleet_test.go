@@ -22,13 +22,13 @@ var fourFiles = []string{"app.db", "cache.db", "queue.db", "cable.db"}
 // fleet is a group whose application outlasts errors, and may have several databases.
 type fleet struct {
 	*group
-	files    []string // more than one means a directory
-	promises bool
-	diskMB   int                // of a file system for each host; 0 shares the test's
-	command  func(*host) string // replaces the application
-	token    string
-	flags    []string
-	program  string // of a release, for the hosts that are added from now on
+	files     []string           // more than one means a directory
+	withToken bool               // the hosts get --token-file and --peer-address, with which those of 1.0 give promises
+	diskMB    int                // of a file system for each host; 0 shares the test's
+	command   func(*host) string // replaces the application
+	token     string
+	flags     []string
+	program   string // of a release, for the hosts that are added from now on
 }
 
 func (s *site) fleet(files ...string) *fleet {
@@ -39,9 +39,9 @@ func (s *site) fleet(files ...string) *fleet {
 
 // add prepares a host, but does not start it. Its db is the first file.
 func (f *fleet) add() *host {
-	h := f.host()
+	h := f.host().wired()
 	h.program = f.program
-	h.env = append(h.env, "COMMIT_LOG="+f.log)
+	h.env = append(h.env, "COMMIT_LOG="+f.log, "COMMIT_HOST="+h.address)
 	disk := filepath.Dir(h.db)
 	if f.diskMB > 0 {
 		if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprintf("size=%dm", f.diskMB)); err != nil {
@@ -84,8 +84,8 @@ func (f *fleet) launch(h *host) *host {
 		command = f.command
 	}
 	args := []string{"run", f.path(h), f.url, "--exec", command(h)}
-	if f.promises {
-		args = append(args, "--token-file", f.token, "--peer-address", h.address)
+	if f.withToken {
+		args = append(args, "--token-file", f.token, "--peer-address", h.wire.address())
 	}
 	return h.start(append(args, f.flags...)...)
 }
@@ -101,7 +101,7 @@ func (f *fleet) start(size int) []*host {
 	return f.hosts
 }
 
-// ready waits until every standby could take over.
+// ready waits until one standby could take over, and every other could too or is a spare.
 func (f *fleet) ready() (s replica.Status) {
 	f.Helper()
 	observer := f.host()
@@ -112,10 +112,25 @@ func (f *fleet) ready() (s replica.Status) {
 	}()
 	f.await("standbys that are ready", func() bool {
 		s = observer.status()
-		ready := slices.DeleteFunc(slices.Clone(s.Hosts), func(h replica.Host) bool { return !h.Ready || f.promises && !h.Promises })
+		ready := slices.DeleteFunc(slices.Clone(s.Hosts), func(h replica.Host) bool { return !h.Ready && !h.Spare })
 		return s.Healthy && s.FailoverReady && len(ready) == len(f.hosts)-1
 	})
 	return s
+}
+
+// standby returns the host that commits wait for.
+func (g *group) standby() (named *host) {
+	g.Helper()
+	g.await("a synchronous standby", func() bool {
+		for _, h := range g.hosts {
+			_, body := h.get("/health")
+			if strings.Contains(body, `"role":"standby"`) && strings.Contains(body, `"synchronous":true`) {
+				named = h
+			}
+		}
+		return named != nil
+	})
+	return named
 }
 
 // commit waits for a new commit to every file, and returns it.
@@ -130,11 +145,16 @@ func (f *fleet) commit() commit {
 func (f *fleet) holds(h *host, commits []commit) {
 	f.Helper()
 	for _, name := range f.files {
-		rows := " " + h.beside(name).rows()
-		if i := slices.IndexFunc(commits, func(c commit) bool { return !strings.Contains(rows, " "+c.value+" ") }); i >= 0 {
-			f.Fatalf("%s lacks commit %s", name, commits[i].value)
+		if lost := h.beside(name).lacks(commits); len(lost) > 0 {
+			f.Fatalf("%s lacks %d of %d commits, first %s", name, len(lost), len(commits), lost[0].value)
 		}
 	}
+}
+
+// lacks returns the commits that are not in the host's file.
+func (h *host) lacks(commits []commit) []commit {
+	rows := setOf(h.rows())
+	return slices.DeleteFunc(slices.Clone(commits), func(c commit) bool { return rows[c.value] })
 }
 
 // fill uses up the disk of a host.

@@ -165,12 +165,12 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 			f.launch(a)
 			f.ready()
 
-			safe := f.replicated()
+			f.replicated()
 			b.kill()
-			f.holds(f.primary(b), []commit{safe})
+			f.holds(f.primary(b), f.commits())
 			f.launch(b)
 			f.ready()
-			safe = f.replicated()
+			safe := f.replicated()
 			a.run(0, "Healthy", "status", f.url, "--verify")
 			if a.logged("cannot copy"); a.status().Epochs != 3 {
 				t.Fatal("a needed epoch was deleted")
@@ -197,13 +197,15 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 func TestLateUploadsStayOutOfTheBase(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
-	a := s.host().ballast(2).insert("a").replicate().healthy()
+	a := s.host().wired().ballast(2).insert("a").replicate().healthy()
 	b := s.host().follow().healthy()
 	copies := b.uploads()
 	copies.paused.Store(true)
 	a.disconnect()
 	a.insert("lost")
-	b.promote()
+	b.run(4, "does not reach the bucket", "promote", b.db, "--allow-data-loss")
+	a.wire.cut()
+	b.promoteWithLoss(b.db)
 	var late atomic.Int64
 	a.filter(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/0000/") {
@@ -227,8 +229,7 @@ func TestReleasedHostMeetsALink(t *testing.T) {
 	old, current := f.add().ballast(2), f.add()
 	old.program = program
 	f.launch(old).healthy()
-	f.launch(current)
-	f.ready()
+	f.launch(current).healthy()
 	copies := current.uploads()
 	copies.paused.Store(true)
 	f.replicated()
@@ -237,11 +238,10 @@ func TestReleasedHostMeetsALink(t *testing.T) {
 	old.run(1, "upgrade holdfast", "restore", f.url, old.db+"2")
 	old.answers("/health", 503, "upgrade holdfast")
 	copies.paused.Store(false)
-	safe := f.replicated()
+	f.replicated()
 	old.run(0, "Restored", "restore", f.url, old.db+"2")
-	f.ready()
-	current.kill()
-	f.holds(f.primary(current), []commit{safe})
+	current.stop()
+	f.holds(f.primary(current), f.commits())
 }
 
 // The new epoch is then compacted as any other.

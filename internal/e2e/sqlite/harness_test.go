@@ -145,6 +145,8 @@ type host struct {
 	program     string                                   // of a release; empty for today's
 	route       atomic.Pointer[func(*http.Request) bool] // false drops the request
 	downloaded  atomic.Int64                             // bytes of all answers from the S3 server
+	endpoint    string                                   // of that route
+	wire        *wire                                    // in front of its link; nil if that has a listener of its own
 
 	cmd    *exec.Cmd
 	exited chan struct{}
@@ -175,6 +177,7 @@ func (s *site) host() *host {
 		s.setStalled(false)
 		proxy.Close()
 	})
+	h.endpoint = proxy.URL
 	h.env = slices.Concat(h.env, s.s3.Env(), []string{"AWS_ENDPOINT_URL=" + proxy.URL})
 	return h
 }
@@ -238,6 +241,9 @@ func (h *host) start(args ...string) *host {
 	defer log.Close()
 	cmd, exited := h.command(h.Context(), append(args, "--listen", h.address)...), make(chan struct{})
 	cmd.Stdout, cmd.Stderr = log, log
+	if h.wire != nil {
+		cmd.Env = append(slices.Clone(cmd.Env), "HOLDFAST_PEER_ADDRESS="+h.wire.address())
+	}
 	h.check(cmd.Start())
 	h.cmd, h.exited, h.log = cmd, exited, log.Name()
 	go func() { _ = cmd.Wait(); close(exited) }()
@@ -340,6 +346,25 @@ func (h *host) promote(flags ...string) (p sqlite.Promotion) {
 	h.Helper()
 	h.check(json.Unmarshal(h.run(0, "", append([]string{"promote", h.db, "--json"}, flags...)...), &p))
 	return p
+}
+
+// promoteWithLoss requires that promote names the loss and refuses, and then gives its consent.
+func (h *host) promoteWithLoss(path string) (p sqlite.Promotion) {
+	h.Helper()
+	h.run(4, "--allow-data-loss", "promote", path)
+	h.check(json.Unmarshal(h.run(0, "", "promote", path, "--json", "--allow-data-loss"), &p))
+	return p
+}
+
+// staysStandby requires that the host runs for so long without taking over.
+func (h *host) staysStandby(length time.Duration) *host {
+	h.Helper()
+	starts := h.starts()
+	time.Sleep(length)
+	if code, _ := h.get("/primary"); code != http.StatusServiceUnavailable || h.starts() != starts {
+		h.Fatalf("/primary answers %d, after %d starts of the application", code, h.starts()-starts)
+	}
+	return h
 }
 
 func (h *host) status() (s replica.Status) {

@@ -87,15 +87,16 @@ func TestReplacementWaitsForTheLongLease(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	a := f.launch(f.add()).healthy()
-	a.filter(func(*http.Request) bool { return a.swallow() }) // its application goes on, and the commit log shows any overlap
+	rejoin := a.isolate() // its application goes on, and the commit log shows any overlap
 	b := f.launch(f.add())
 	b.answers("/health", http.StatusServiceUnavailable, "waits for its lease of 1m10s")
 	f.primary(a)
-	a.reconnect()
+	rejoin()
 	a.logged("following")
 	f.ready()
 }
 
+// The primary has neither the bucket nor its standby.
 func TestStallPausesTheApplication(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
@@ -108,6 +109,7 @@ func TestStallPausesTheApplication(t *testing.T) {
 	f.check(err)
 
 	f.setStalled(true)
+	a.wire.cut()
 	a.answers("/primary", http.StatusServiceUnavailable, "the application is paused")
 	if !isStopped(a.applicationPID()) || !isStopped(worker) {
 		t.Error("a process of the application still runs")
@@ -119,6 +121,8 @@ func TestStallPausesTheApplication(t *testing.T) {
 	if _, err := file.Read(header); err != nil || header[18] != 2 {
 		t.Errorf("the pause has sealed the file: %v", err)
 	}
+	a.wire.repair()
+	a.logged("resumed the application")
 	f.setStalled(false)
 	f.commit()
 	f.ready()
@@ -191,7 +195,7 @@ func TestDayOldBucket(t *testing.T) {
 				t.Error("Litestream's restore lacks the last commit")
 			}
 			f.powerCut(a)
-			f.holds(f.primary(a), commits)
+			f.holds(f.primary(a), f.commits())
 		})
 	}
 }
@@ -241,13 +245,12 @@ func TestNewBucketRefusesAtRandom(t *testing.T) {
 func TestFailoverOnCeph(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.StartCeph).fleet("app.db")
-	f.promises = true
 	hosts := f.startLarge(2, 2)
 	a, b := hosts[0], hosts[1]
 	f.commit()
-	commits := f.commits()
 	a.run(0, "safe", "sync", a.db)
 	powerOn := f.powerCut(a)
+	commits := f.commits()
 	f.holds(f.primary(a), commits)
 	powerOn()
 	f.ready()
@@ -353,8 +356,8 @@ func TestUpgradeOfThePrimaryLeavesItsFileUnchanged(t *testing.T) {
 	a, b := f.add(), f.add()
 	a.program = buildRelease(t, lastWithoutSeal)
 	f.launch(a).healthy()
-	f.launch(b)
-	f.ready()
+	f.launch(b).healthy()
+	f.replicated()
 	announced, claimed := make(chan struct{}), make(chan struct{})
 	announce, claim := sync.OnceFunc(func() { close(announced) }), sync.OnceFunc(func() { close(claimed) })
 	t.Cleanup(func() { announce(); claim() })

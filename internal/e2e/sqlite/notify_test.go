@@ -203,20 +203,22 @@ func TestNotifyOnceForAllHosts(t *testing.T) {
 func TestNotifyOfABucketOutageOnce(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	const kind = replica.AlarmBucket
-	for name, promises := range map[string]bool{"paused": false, "promises": true} {
+	for name, linked := range map[string]bool{"paused": false, "with its standby": true} {
 		t.Run(name, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet("app.db")
 			r := f.notifying("")
-			f.promises = promises
 			f.start(3)
 			r.pinged()
 			f.outage(0, func() {
+				if !linked {
+					defer f.cutLinks()()
+				}
 				r.hears("firing " + kind)
 				time.Sleep(2 * notify.Interval)
 			})
 			r.hears("resolved " + kind)
 			r.heardOnly("firing "+kind, "resolved "+kind)
-			if r.mentions("the application is paused") == promises {
+			if r.mentions("the application is paused") == linked {
 				t.Errorf("the message is wrong about the application: %s", r.texts)
 			}
 		})
@@ -245,7 +247,7 @@ func TestFlakyBucketIsTold(t *testing.T) {
 }
 
 // The application serves throughout, also while only the standbys read the primary's old heartbeat.
-func TestOutageWithPromisesIsNoLossOfThePrimary(t *testing.T) {
+func TestOutageWithAStandbyIsNoLossOfThePrimary(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, pass := range map[string]func(*host, *http.Request) bool{
 		"silent":    func(h *host, _ *http.Request) bool { return h.swallow() },
@@ -254,7 +256,6 @@ func TestOutageWithPromisesIsNoLossOfThePrimary(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet("app.db")
 			r := f.notifying("")
-			f.promises = true
 			f.start(3)
 			r.pinged()
 			for _, h := range f.hosts {
@@ -395,6 +396,16 @@ func TestLossIsToldDespiteARestart(t *testing.T) {
 	r.hears("event primary_changed")
 }
 
+func TestFailoverWithoutLossIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	f.start(2)[0].kill()
+	if r.hears("event primary_changed"); r.mentions("may be missing") {
+		t.Errorf("the message doubts the application's commits: %s", r.texts)
+	}
+}
+
 // The dead primary's record is still recent, and must not give it the first turn.
 func TestHostThatStopsAfterAFailoverTellsOfIt(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -416,11 +427,12 @@ func TestHostThatIsKilledAfterAFailoverTellsOfItLater(t *testing.T) {
 	}
 }
 
-// lossyFailover kills a primary, and returns its successor.
+// lossyFailover kills a primary that runs with --async, and returns its successor.
 func lossyFailover(t *testing.T, receiverDown bool) (*fleet, *receiver, *host) {
 	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db")
 	r := f.notifying("")
+	f.flags = append(f.flags, "--async")
 	r.down.Store(receiverDown)
 	hosts := f.start(2)
 	f.replicated()

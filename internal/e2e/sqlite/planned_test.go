@@ -173,7 +173,7 @@ func TestPlannedHistories(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 98))
 		f := onDirectory(t).fleet(fourFiles[:1+seed%2]...)
 		f.flags = []string{"--fence-after", "20s"} // a lease that is lost on a busy machine would be a fault
-		f.promises = seed/4%2 == 1
+		f.withToken = seed/4%2 == 1
 		f.startLarge(2+int(seed/2%2), min(int(seed%3), 1)*2) // large enough for a base, or not
 		f.withForeignWriters().play(random, plannedEvents, func() { f.ready(); f.replicated() })
 		for _, h := range f.hosts {

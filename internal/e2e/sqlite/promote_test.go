@@ -21,10 +21,16 @@ const unsealedStop = "stopped and uploaded every commit. Its file was not sealed
 
 // pair starts a primary with a writing application, and a standby that has some of its rows.
 func (s *site) pair(flags ...string) (a, b *host) {
-	a, b = s.host(), s.host()
+	a, b = s.host().wired(), s.host().wired()
 	a.replicate(append(flags, a.writer())...).healthy()
-	b.follow(b.writer(), "--rejoin").healthy().receives(a.writes())
+	b.follow(b.writer(), "--rejoin").healthy().isSynchronous().receives(a.writes())
 	return a, b
+}
+
+// isSynchronous waits until commits wait for this standby.
+func (h *host) isSynchronous() *host {
+	h.Helper()
+	return h.answers("/health", http.StatusOK, `"synchronous":true`)
 }
 
 func (h *host) hasAllOf(old *host) {
@@ -62,13 +68,14 @@ func TestPlannedHandoverAndBack(t *testing.T) {
 }
 
 // The old primary comes back after a crash, a network partition, or a freeze
-// during which its Litestream and its application keep running.
+// during which its Litestream keeps running. Another program has committed to its file meanwhile.
 func TestCaseLitestream224OldPrimaryReturns(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s, rounds := onS3(t, s3test.Start), testenv.Rounds(1, 20)
 	old, next := s.pair()
 	for round := range rounds {
 		safe := old.writes()
+		next.isSynchronous()
 		next.receives(safe)
 		var comeBack func()
 		switch round % 3 {
@@ -79,19 +86,19 @@ func TestCaseLitestream224OldPrimaryReturns(t *testing.T) {
 			old.kill()
 			comeBack = func() { old.replicate(old.writer()) }
 		case 2:
-			old.disconnect()
-			comeBack = old.reconnect
+			comeBack = old.isolate()
 		}
-		if p := next.promote(); p.Lossless || p.MaxLoss <= 0 || p.Epoch != uint64(round+2) {
+		if p := next.promote(); !p.Lossless || !p.Synchronous || p.MaxLoss != 0 || p.Epoch != uint64(round+2) {
 			t.Fatalf("round %d: %+v", round, p)
 		}
 		old.insert("diverged")
-		fresh, third := next.writes(), s.host()
+		fresh, third := next.writes(), s.host().wired()
 		third.follow(third.writer()).receives(fresh)
 		comeBack()
 		old.exits(4, "superseded")
 		old.refusesWrites().receives("diverged")
 		old.hasAllOf(old)
+		next.hasAllOf(old)
 		got := s.restored().rows()
 		if !strings.HasPrefix(next.rows(), got) || !strings.Contains(got, safe+" ") || !strings.Contains(got, fresh+" ") || strings.Contains(got, "diverged") {
 			t.Fatalf("round %d: restored %q, the primary has %q", round, got, next.rows())
@@ -116,11 +123,11 @@ func TestSimultaneousPromotions(t *testing.T) {
 				for _, h := range standbys {
 					h.receives(fmt.Sprint(round))
 				}
-				primary.kill()
+				primary.kill() // it runs without --exec, so no standby is sure to have its commits
 				var all sync.WaitGroup
 				codes := make([]int, len(standbys))
 				for i, h := range standbys {
-					all.Go(func() { codes[i], _, _ = h.try("promote", h.db) })
+					all.Go(func() { codes[i], _, _ = h.try("promote", h.db, "--allow-data-loss") })
 				}
 				all.Wait()
 				if !slices.Equal(slices.Sorted(slices.Values(codes)), []int{0, 4, 4}) {
@@ -187,13 +194,15 @@ func (h *host) startsAsStandby() bool {
 func TestFenceAfterPreventsTwoWriters(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	a, b := onS3(t, s3test.Start).pair("--fence-after", "5s")
-	a.disconnect()
+	a.isolate()
 	b.promote()
 	before := len(a.acked())
 	a.exits(2, "--fence-after")
 	if after := len(a.acked()); after != before {
 		t.Errorf("the old primary acknowledged %d rows after the promotion", after-before)
 	}
+	b.hasAllOf(a)
+	a.disconnect()
 	a.once(2, "cannot reach")
 }
 

@@ -6,12 +6,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -44,11 +42,11 @@ func TestRecordFiles(t *testing.T) {
 	record("sqlite", primary, first)
 }
 
-// TestRecordDirectory is TestRecordFiles for a directory whose hosts use promises and notifications.
+// TestRecordDirectory is TestRecordFiles for a directory whose hosts use a token and notifications.
 func TestRecordDirectory(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db", "tenants/one.db")
-	f.promises, f.command = true, func(*host) string { return "exec sleep 1000" }
+	f.withToken, f.command = true, func(*host) string { return "exec sleep 1000" }
 	f.notifying("")
 	primary, standby := f.add(), f.add()
 	f.check(os.Mkdir(primary.beside("tenants").db, 0o700))
@@ -147,7 +145,8 @@ func TestReleasedFiles(t *testing.T) {
 	}
 }
 
-// The primary of epoch 2 was killed while it held the lease. Its standby has to wait that out.
+// The primary of epoch 2 was killed while it held the lease. Its commits waited for no standby,
+// so that takes over by itself only with --async, and has to wait the lease out.
 func TestReleasedLease(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
@@ -156,7 +155,7 @@ func TestReleasedLease(t *testing.T) {
 		a, b := onDirectory(t).restoreHosts(r.Copy(t, "sqlite-lease"))
 		testbin.Build(t)
 		began := time.Now()
-		b.automatic(idleApplication).answers("/primary", http.StatusOK, `"epoch":3`).insert("d")
+		b.automatic(idleApplication, "--async").answers("/primary", http.StatusOK, `"epoch":3`).insert("d")
 		if waited := time.Since(began); waited < lease {
 			t.Errorf("the standby took over after %s, within the lease of %s", waited, lease)
 		}
@@ -181,8 +180,7 @@ func buildRelease(t *testing.T, r released.Release) string {
 	return filepath.Join(dir, "holdfast")
 }
 
-// A released host and one of today replace each other. Before released.Fourth, a release
-// knows no promises and no directories.
+// A released host and one of today replace each other after a clean stop. Before released.Fourth, a release knows no directories.
 func TestReleasedHostBesideTodays(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
@@ -193,35 +191,31 @@ func TestReleasedHostBesideTodays(t *testing.T) {
 		old.program = program
 		f.launch(old).healthy()
 		f.launch(current)
-		for _, victim := range []*host{old, current} {
-			safe := f.replicated()
-			powerOn := f.powerCut(victim)
-			f.holds(f.primary(victim), []commit{safe})
-			powerOn()
-		}
-		f.replicated()
-		if !r.Before(released.Fourth) {
-			return
+		for _, leaving := range []*host{old, current} {
+			f.replicated()
+			leaving.stop()
+			f.holds(f.primary(leaving), f.commits())
+			f.launch(leaving)
 		}
 
-		f.promises = true
-		current.stop()
-		f.launch(current)
-		f.launch(f.add())
+		// The released primary's commits wait for no standby, so only a person replaces it after a crash.
+		safe := f.replicated()
+		powerOn := f.powerCut(old)
+		current.staysStandby(8 * time.Second).promoteWithLoss(f.path(current))
+		f.holds(current, []commit{safe})
+		powerOn()
 		f.replicated()
-		old.stop()
-		primary := f.primary(old)
-		old.automatic("--exec", f.application(old))
-		f.await("a promise", func() bool {
-			return slices.ContainsFunc(f.host().status().Hosts, func(h replica.Host) bool { return h.Promises })
-		})
+
+		f.launch(f.add())
+		f.standby()
 		f.replicated()
 		f.hosts = f.hosts[1:] // only the released host reaches the bucket
-		if f.outage(20*time.Second, nothing); !primary.isPrimary() || strings.Contains(old.output(), "claimed") {
-			t.Error("the released host tried to replace a primary that had promises")
+		if f.outage(20*time.Second, nothing); !current.isPrimary() || strings.Contains(old.output(), "claimed") {
+			t.Error("the released host tried to replace a primary that had a standby")
 		}
-
-		current.run(0, "", "replicate", t.TempDir(), f.url+"2", "--exec", "true")
-		old.run(1, "upgrade holdfast", "restore", f.url+"2", old.db+"2")
+		if r.Before(released.Fourth) {
+			current.run(0, "", "replicate", t.TempDir(), f.url+"2", "--exec", "true")
+			old.run(1, "upgrade holdfast", "restore", f.url+"2", old.db+"2")
+		}
 	})
 }

@@ -221,6 +221,7 @@ func TestLostLeaseSeals(t *testing.T) {
 			a := hosts[0]
 			y := f.withForeignWriters()
 			f.outage(0, func() {
+				defer f.cutLinks()()
 				a.logged("paused the application")
 				time.Sleep(primary.MaxPause)
 				a.answers("/health", 503, "no_role").logged(sealedLog)

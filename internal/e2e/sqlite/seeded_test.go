@@ -30,7 +30,7 @@ func TestHistories(t *testing.T) {
 		random, names := rand.New(rand.NewPCG(seed, 45)), slices.Sorted(maps.Keys(events))
 		f := onS3(t, s3test.Start).fleet(fourFiles[:1+seed%2]...)
 		f.store.Change(func(b *s3test.Behaviour) { b.Draw(random) })
-		f.diskMB, f.promises = 64, seed/2%2 == 1
+		f.diskMB, f.withToken = 64, seed/2%2 == 1
 		f.startLarge(2+random.IntN(2), min(int(seed%3), 1)*2) // large enough for a base, or not
 		y := f.withForeignWriters()
 		for _, i := range random.Perm(len(names))[:6] {

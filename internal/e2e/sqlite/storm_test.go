@@ -123,8 +123,8 @@ func TestLitestreamThatWaitsForACPUIsLeftAlone(t *testing.T) {
 	onlyLags(t, g, primary, trigger)
 }
 
-// Load is no excuse for uploads that get no answer.
-func TestBusyHostWithStuckUploadsHandsOver(t *testing.T) {
+// Load is no excuse for uploads that get no answer. They are an alarm, and the standby still gets every commit.
+func TestBusyHostWithStuckUploadsStays(t *testing.T) {
 	g, trigger := busyApplication(t, 20*runtime.NumCPU(), true)
 	primary := g.settled()
 	testenv.LimitCPU(t, 2000*runtime.NumCPU(), primary.processes()...)
@@ -137,9 +137,11 @@ func TestBusyHostWithStuckUploadsHandsOver(t *testing.T) {
 		<-r.Context().Done()
 		return false
 	})
-	g.primary(primary)
-	if restarts := strings.Count(primary.output(), "Litestream makes no progress"); restarts > 3 {
-		t.Errorf("it handed over only after %d restarts of Litestream", restarts)
+	primary.answers("/health", http.StatusServiceUnavailable, "replica_lag").logged("Litestream makes no progress")
+	g.check(os.Remove(trigger))
+	primary.reconnect()
+	if g.settled() != primary || primary.starts() != 1 {
+		t.Error("the application was moved or restarted")
 	}
 }
 

@@ -3,7 +3,6 @@ package sqlite
 import (
 	"bytes"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -126,7 +125,7 @@ func TestSecondFailure(t *testing.T) {
 func TestFormerPrimaryRejoinsOnASmallDisk(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db")
-	f.diskMB = 100
+	f.diskMB, f.flags = 100, []string{"--async"} // which lets a killed primary have commits of its own
 	f.launch(f.add().exec("CREATE TABLE big AS WITH n(i) AS (VALUES (1) UNION ALL SELECT i+1 FROM n WHERE i < 36) SELECT randomblob(1<<20) FROM n")).healthy()
 	f.launch(f.add())
 	var lost []commit
@@ -137,9 +136,12 @@ func TestFormerPrimaryRejoinsOnASmallDisk(t *testing.T) {
 			old.stop()
 		} else {
 			old.signalLitestream(syscall.SIGSTOP)
+			old.wire.cut()
 			f.commit() // this one may have begun earlier
 			lost = append(lost, f.commit())
 			old.kill()
+			old.wire.dropConnections()
+			old.wire.repair()
 		}
 		f.primary(old)
 		f.launch(old)
@@ -156,16 +158,6 @@ func TestFormerPrimaryRejoinsOnASmallDisk(t *testing.T) {
 			t.Errorf("the kept files lack commit %s", c.value)
 		}
 	}
-}
-
-func TestPrimaryThatCannotReplicateHandsOver(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	f := onS3(t, s3test.Start).fleet("app.db")
-	a := f.start(2)[0]
-	a.filter(func(r *http.Request) bool { return !isUpload(r, "0") })
-	f.primary(a)
-	a.logged("uploads fail")
-	f.ready()
 }
 
 func TestLongTransactionDuringARestartOfLitestream(t *testing.T) {
@@ -232,7 +224,7 @@ func TestExclusiveLockingIsNamed(t *testing.T) {
 func (f *fleet) outage(length time.Duration, meanwhile func()) time.Duration {
 	last := f.commit()
 	for _, h := range f.hosts {
-		h.filter(func(*http.Request) bool { return h.swallow() })
+		h.silenceBucket()
 	}
 	meanwhile()
 	time.Sleep(length)
@@ -253,10 +245,9 @@ func (f *fleet) longestGap(last commit) (gap time.Duration) {
 	return gap
 }
 
-func TestPromisesRideOutABucketOutage(t *testing.T) {
+func TestPrimaryAndStandbyRideOutABucketOutage(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.promises = true
 	hosts := f.start(2)
 	a := hosts[0]
 	f.outage(72*time.Second, func() { f.launch(f.add()) }) // the new host reaches the bucket, and finds the primary silent
@@ -266,26 +257,27 @@ func TestPromisesRideOutABucketOutage(t *testing.T) {
 	}
 	f.ready()
 	a.kill()
-	f.primary(a)
+	f.holds(f.primary(a), f.commits())
 }
 
-func TestHostWithAnotherTokenPromisesNothing(t *testing.T) {
+// The hosts learn each other's keys from the bucket.
+func TestLinkNeedsNoCommonToken(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.promises = true
+	f.withToken = true
 	a := f.launch(f.add()).healthy()
 	f.token += "2"
 	f.check(os.WriteFile(f.token, []byte("another"), 0o600))
 	f.launch(f.add())
-	a.logged("401 Unauthorized")
-	a.disconnect()
-	a.logged("could not be renewed")
-	f.primary(a)
+	f.ready()
+	f.powerCut(a)
+	f.holds(f.primary(a), f.commits())
 }
 
 func TestPeerAddressBadInput(t *testing.T) {
 	a := onDirectory(t).host()
-	a.run(1, "needs --listen", "run", a.db, a.url, "--exec", "true", "--peer-address", a.address)
+	taken := a.host().wired().wire.address()
+	a.run(1, "with a free port", "run", a.db, a.url, "--exec", "true", "--peer-address", taken)
 	for _, address := range []string{":7481", "0.0.0.0:7481", "127.0.0.1", "http://127.0.0.1:7481", "127.0.0.1:7481/x", "127.0.0.1:99999"} {
 		a.run(1, "write it like", "run", a.db, a.url, "--exec", "true", "--listen", a.address, "--token-file", "token", "--peer-address", address)
 	}

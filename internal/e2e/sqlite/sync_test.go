@@ -85,15 +85,16 @@ func TestSync(t *testing.T) {
 func TestSyncOfAReplacedPrimary(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onS3(t, s3test.Start)
-	a := s.host().insert("a").replicate().healthy()
+	a := s.host().wired().insert("a").replicate().healthy()
 	b := s.host().follow()
 	b.receives("a")
+	a.wire.cut()
 	var lists atomic.Bool
 	a.filter(func(r *http.Request) bool {
 		isControl := strings.Contains(r.URL.Path, "/holdfast/") || strings.Contains(r.URL.RawQuery, "holdfast")
 		return !isControl || lists.Load() && r.Method == http.MethodGet && !strings.HasSuffix(r.URL.Path, "latest")
 	})
-	b.promote()
+	b.promoteWithLoss(b.db)
 	a.insert("lost").syncAnswers("?timeout=2s", "", http.StatusServiceUnavailable, "not confirmed")
 	lists.Store(true)
 	a.syncAnswers("", "", http.StatusConflict, "has claimed epoch 2")

@@ -164,35 +164,33 @@ func TestComputingMigrationRaisesNoAlarm(t *testing.T) {
 func TestTroubleWithTheBucketAfterAStandbyHasStopped(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.promises = true
 	hosts := f.start(3)
 	a := hosts[0]
-	rosters := func() int { return strings.Count(a.output(), "hosts that promise") }
-	before := rosters()
-	hosts[2].stop()
-	f.await("a roster without the host", func() bool { return rosters() > before })
+	named := func() int { return strings.Count(a.output(), "commits wait for a standby") }
+	before := named()
+	f.standby().stop()
+	f.await("the spare's turn", func() bool { return named() > before })
 	f.outage(failover.MinLease+time.Second, func() {})
 	if f.commit(); strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
 		t.Error("the application was disturbed")
 	}
 }
 
-func TestCutOffPrimaryStopsInSpiteOfPromises(t *testing.T) {
+func TestIsolatedPrimaryStops(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.promises = true
 	hosts := f.start(2)
 	a, first := hosts[0], f.commit()
-	a.filter(func(*http.Request) bool { return a.swallow() })
-	a.logged("is about to take over")
-	f.primary(a)
+	a.isolate()
+	a.logged("paused the application")
+	f.holds(f.primary(a), f.commits())
 	var wrote time.Duration
 	for _, c := range f.commits() {
 		if c.pid == first.pid {
 			wrote = time.Duration(c.at - first.at)
 		}
 	}
-	if t.Log("the old application wrote for", wrote); wrote > failover.MinLease+time.Second/2 {
+	if t.Log("the old application wrote for", wrote); wrote > failover.LinkLease(failover.MinLease) {
 		t.Error("that is longer than the lease")
 	}
 	if strings.Contains(hosts[1].output(), "standby_stalled") {
@@ -228,7 +226,6 @@ func TestEmptiedPrefix(t *testing.T) {
 func TestOutageAsSoonAsAStandbyIsHealthy(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.promises = true
 	a := f.launch(f.add()).healthy()
 	f.launch(f.add()).healthy()
 	f.outage(failover.MinLease+time.Second, func() {})

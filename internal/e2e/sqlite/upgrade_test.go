@@ -48,8 +48,8 @@ func rollingUpgrade(f *fleet, program string) {
 
 	b.stop()
 	b.program = ""
-	f.launch(b)
-	f.ready()
+	f.launch(b).healthy()
+	f.replicated()
 	if strings.Contains(b.output(), "restoring") {
 		f.Error("the upgraded standby downloaded the database")
 	}
@@ -103,10 +103,10 @@ func rollingDowngrade(f *fleet, program string) {
 		h.run(0, "Unsealed", "unseal", f.path(h))
 		h.program = program
 		f.primary(h)
-		f.launch(h)
-		f.ready()
+		f.launch(h).healthy()
 		f.shellSees(b, reader)
 	}
+	f.ready()
 	f.handOver(a)
 	f.ready()
 	f.holds(a, f.commits())

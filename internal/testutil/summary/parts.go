@@ -79,7 +79,7 @@ var parts = map[string]part{
 
 	"sqlite": {parallel: 3, guards: []guard{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 PlannedHistories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
-		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PromisesRideOutABucketOutage
+		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
 		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
 			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded
