@@ -79,10 +79,14 @@ func (h *simHost) heartbeat(t *testing.T) (*replica.Epoch, replica.Heartbeat) {
 
 // alone runs a scenario in a world whose only host has been running for a while.
 func alone(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, h *simHost)) {
+	aloneWith(t, seeds, setup{}, scenario)
+}
+
+func aloneWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, h *simHost)) {
 	first := testenv.FirstSeed(t, 0)
 	for seed := first; seed < first+seeds; seed++ {
 		bubble(t, seed, func(t *testing.T) {
-			w := simulate(t, seed, 1, setup{promises: seed%2 == 1})
+			w := simulate(t, seed, 1, s)
 			time.Sleep(10*time.Second + w.upTo(2*time.Second))
 			scenario(t, seed, w, w.only(t, seed))
 			w.requireSound(t, seed)
@@ -127,7 +131,9 @@ func TestReplacementWaitsForTheLongLeaseOnlyAfterACrash(t *testing.T) {
 			h.powerOff()
 			limit = 20 * time.Second // it has left its file writable
 		}
-		replacement := w.addHost(h.promises)
+		cutLink(h)
+		w.do(func() { w.excused = true }) // nothing tells the new host from the only one with an empty disk
+		replacement := w.addHost()
 		time.Sleep(limit)
 		if w.only(t, seed) != replacement {
 			t.Fatalf("seed %d: no takeover", seed)
@@ -140,8 +146,8 @@ func TestReplacementWaitsForTheLongLeaseOnlyAfterACrash(t *testing.T) {
 
 // Whenever the primary is cut off, the new standby must not overtake its lease. Once it is ready, it must not wait for the long one.
 func TestFirstStandbyEndsTheLongLease(t *testing.T) {
-	alone(t, seeds(12, 400), func(t *testing.T, seed uint64, w *world, h *simHost) {
-		standby := w.addHost(h.promises)
+	aloneWith(t, seeds(12, 400), bucketOnly, func(t *testing.T, seed uint64, w *world, h *simHost) {
+		standby := w.addHost()
 		time.Sleep(w.upTo(12 * time.Second))
 		own := standby.current()
 		limit := failover.LongLease + 20*time.Second
@@ -150,7 +156,7 @@ func TestFirstStandbyEndsTheLongLease(t *testing.T) {
 		}
 		route(stall, h)
 		time.Sleep(limit)
-		if !slices.Contains(w.writers(), standby) && !h.promises { // promises last until the standby is on the roster
+		if !slices.Contains(w.writers(), standby) {
 			t.Errorf("seed %d: no takeover within %s", seed, limit)
 		}
 		route(healthy, h)
@@ -183,7 +189,7 @@ func TestLeaseGrowsInANewEpochOnceTheStandbysAreGone(t *testing.T) {
 }
 
 func TestStallPausesTheApplication(t *testing.T) {
-	each(t, seeds(6, 200), func(t *testing.T, seed uint64, w *world, h *simHost) {
+	eachWith(t, seeds(6, 200), bucketOnly, func(t *testing.T, seed uint64, w *world, h *simHost) {
 		route(stall, w.hosts...)
 		time.Sleep(6*time.Second + w.upTo(90*time.Second))
 		var sealed bool
@@ -204,6 +210,7 @@ func TestStallPausesTheApplication(t *testing.T) {
 func TestPauseEndsWithAKillAndASeal(t *testing.T) {
 	each(t, seeds(4, 40), func(t *testing.T, seed uint64, w *world, h *simHost) {
 		route(stall, h)
+		cutLink(h)
 		if seed/2%2 == 0 { // it finds the claim
 			time.Sleep(20 * time.Second)
 			route(healthy, h)
@@ -224,7 +231,7 @@ func TestPauseEndsWithAKillAndASeal(t *testing.T) {
 // The old primary's upload succeeds after the takeover, or just before it, and its answer is held up until then.
 func TestSyncDoesNotConfirmWhatATakeoverLeavesOut(t *testing.T) {
 	refusals := 0
-	eachWith(t, seeds(10, 400), setup{syncs: true}, func(t *testing.T, seed uint64, w *world, h *simHost) {
+	eachWith(t, seeds(10, 400), setup{syncs: true, async: true, apart: true}, func(t *testing.T, seed uint64, w *world, h *simHost) {
 		time.Sleep(w.upTo(time.Second))
 		until := time.Now().Add(12 * time.Second)
 		var c *commit
@@ -266,6 +273,7 @@ func TestSyncDoesNotConfirmWhatATakeoverLeavesOut(t *testing.T) {
 func TestSyncOfAReplacedPrimaryFails(t *testing.T) {
 	eachWith(t, seeds(4, 100), setup{syncs: true}, func(t *testing.T, seed uint64, w *world, h *simHost) {
 		route(network{latency: healthy.latency, onlyUploads: true}, h)
+		cutLink(h)
 		time.Sleep(15 * time.Second)
 		w.do(h.boot.commit) // by another program, because a pause does not seal
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -18,12 +18,14 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
+	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
 // In a world with directories, each host has real SQLite files, and runs the shipped code for the catalog,
@@ -37,6 +39,7 @@ type row struct {
 	confirmed time.Time    // when its primary first counted it as replicated
 	unsynced  bool         // a power cut took it from its disk
 	deleted   bool         // with its database
+	promise
 }
 
 // realDisk is the shipped host.LocalDisk on a disk that can be full.
@@ -47,6 +50,31 @@ type realDisk struct {
 
 func (d realDisk) Writable() error                     { return simDisk{d.b}.Writable() }
 func (d realDisk) CheckPrograms(context.Context) error { return nil } // there are none
+
+func (d realDisk) FlushWALs() error { return simDisk{d.b}.FlushWALs() }
+
+// realSource is the shipped source. Its flush keeps saveDisk from losing a commit.
+type realSource struct {
+	stream.Source
+	b *boot
+}
+
+func (s realSource) Flush() error { return simDisk{s.b}.FlushWALs() }
+
+func (w realWriter) Capture() stream.Source { return realSource{w.Writer.Capture(), w.b} }
+
+// pass stands for a write that the kernel holds at the gate. A simulated commit passes it afterwards, because a lock would stop the clock.
+func (w realWriter) pass(path string, offset int64, data []byte) bool {
+	return w.p.Admit(gate.Write{
+		Offset: offset, Size: simPageSize,
+		File: func() (gate.FileID, error) {
+			id, _ := gate.IdentifyFile(path) // a new file has none yet
+			return id, nil
+		},
+		Path: func() (string, error) { return path, nil },
+		Data: func() ([]byte, error) { return data, nil },
+	})
+}
 
 func (d realDisk) OpenWriter(ctx context.Context, p *primary.Primary) (primary.Writer, error) {
 	w, err := primary.OpenLocalWriter(ctx, p)
@@ -97,13 +125,17 @@ func (w realWriter) Spawn() (*child.Process, error) {
 				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, monitorOf(w.p).Epoch.Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
 				break
 			}
+			if r.isOwed(r.unsynced) && !r.deleted && !present[id] {
+				b.violate("%s starts without the acknowledged commit %d of %s (%+v)", b.name, id, r.file, r.promise)
+				break
+			}
 		}
 	})
 	return b.startApplication(w.p, w.transact)
 }
 
 // transact commits a row to one of the databases, which it creates if need be.
-func (w realWriter) transact() {
+func (w realWriter) transact(start int) {
 	b := w.b
 	var through time.Time
 	var id int
@@ -117,9 +149,19 @@ func (w realWriter) transact() {
 				r.confirmed = time.Now()
 			}
 		}
-		id, name = len(b.rows), b.databases[b.random.IntN(len(b.databases))]
+		name = b.databases[b.random.IntN(len(b.databases))]
 	})
 	path := filepath.Join(b.root, name)
+	inWALMode := layout.Exists(path + "-wal")
+	if !inWALMode && !w.pass(path, 0, append([]byte("SQLite format 3\x00"), make([]byte, simPageSize-16)...)) {
+		return
+	}
+	runs := func() bool { return b.started == start && b.writing() && b.powered.Err() == nil }
+	var running bool
+	b.do(func() { id, running = len(b.rows), runs() && slices.Contains(b.databases, name) })
+	if !running {
+		return
+	}
 	before := layout.FileSize(path + "-wal")
 	statements := "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (?);"
 	if name == "app.db" { // large enough for a base
@@ -137,7 +179,12 @@ func (w realWriter) transact() {
 		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.p.Lease})
 		b.lastCommit = walGrowth{b.rows[id], before, layout.FileSize(path + "-wal")}
 	})
-	if err == nil {
+	if err == nil && (!layout.Exists(path+"-wal") || w.pass(path+"-wal", 1, nil)) && w.p.Confirm(b.powered) {
+		b.do(func() {
+			if runs() {
+				b.acknowledge(&b.rows[id].promise)
+			}
+		})
 		b.syncAfter(w.p, func() { b.rows[id].confirmed = cmp.Or(b.rows[id].confirmed, time.Now()) })
 	}
 }

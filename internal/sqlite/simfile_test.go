@@ -123,7 +123,7 @@ func (b *boot) writeOutside() {
 	}
 	b.change(func() {
 		switch {
-		case !b.booted || b.db.marker.Database == "" || b.writesLocked || b.full:
+		case !b.booted || b.db.marker.Database == "" || b.writesLocked || b.full || b.committing != nil:
 		case b.sealed && !b.brokenSeals:
 			b.refused++
 		default:

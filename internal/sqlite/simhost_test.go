@@ -10,6 +10,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -22,7 +23,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
-	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
@@ -46,6 +46,7 @@ type commit struct {
 	parent   *commit
 	number   int
 	unsynced bool // a power cut took it from its disk, as synchronous=NORMAL allows
+	promise
 }
 
 func (c *commit) includes(other *commit) bool {
@@ -95,6 +96,8 @@ type boot struct {
 	started   int // the application's place in the history
 
 	counted      countedUpload
+	committing   *commit // of the application, at the gate
+	processes    int
 	lastCommit   walGrowth
 	savedRoot    string // has what the power cut left, because the code of this boot goes on until it notices
 	console      bool   // a program outside the application has the file open
@@ -110,7 +113,7 @@ func (h *simHost) powerOn() {
 	h.do(func() {
 		h.boots, b.files = h.boots+1, h.boot.files
 		b.kept, b.root = slices.Clone(b.kept), cmp.Or(h.boot.savedRoot, b.root)
-		h.boot, owner = b, replica.Owner{Host: h.name, Node: h.name, Instance: fmt.Sprint(h.name, "/", h.boots)}
+		h.boot, owner = b, replica.Owner{Host: h.name, Node: b.state.Node, Instance: fmt.Sprint(h.name, "-", h.boots)}
 	})
 	if h.cron {
 		h.running.Go(b.runCron)
@@ -123,14 +126,18 @@ func (h *simHost) powerOn() {
 }
 
 func (b *boot) run(owner replica.Owner) {
-	n := &node{Host: &host.Host{Disk: simDisk{b}, Clock: b.clock, AskPeer: b.askPeer}, promotions: make(chan standby.Request)}
-	n.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Automatic: true}
+	n := &node{Host: &host.Host{Disk: simDisk{b}, Clock: b.clock}, promotions: make(chan standby.Request)}
+	n.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Async: b.async}
+	n.Automatic = !b.follows || b.name == "host0"
 	n.Owner = localfile.NewOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
-	if b.promises {
-		n.PeerAddress, n.Token = b.name, "token"
-	}
 	var last statedir.State
-	b.do(func() { last = b.state })
+	var commitLog string
+	b.do(func() {
+		b.processes++
+		last, commitLog = b.state, filepath.Join(b.logs, b.state.Node)
+		n.LinkKey, n.LinkAddresses = fmt.Sprint(owner.Instance, "-", b.processes), []string{b.name}
+	})
+	n.Dial = b.dial(n.LinkKey)
 	n.Dir, _ = statedir.NewVirtual(owner, last, func(data []byte) error {
 		var saved statedir.State
 		err := json.Unmarshal(data, &saved)
@@ -147,15 +154,18 @@ func (b *boot) run(owner replica.Owner) {
 	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
-	n.Observer = failover.NewObserver(n.Replica, b.clock, n.Identity(), n.FenceAfter)
-	n.ReportHealth(health.Starting)
+	n.prepareRoles(commitLog)
 	b.do(func() { b.node, b.terminate, b.listening = n, terminate, true })
 	defer b.do(func() { b.listening = false })
 	n.SealAtStart(ctx)
 	b.do(func() { b.booted = true })
 	defer routine.Background(ctx, n.WatchPrimary)()
 	defer routine.Background(ctx, n.SendReports)()
-	if err := n.runAutomatic(ctx); err != nil && ctx.Err() == nil {
+	role := n.runAutomatic
+	if !n.Automatic {
+		role = n.follow
+	}
+	if err := role(ctx); err != nil && ctx.Err() == nil {
 		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
 	}
 }
@@ -199,7 +209,7 @@ func (b *boot) change(f func()) {
 // writing reports whether the application runs. The caller holds world.mu.
 func (b *boot) writing() bool {
 	paused := !b.paused.IsZero() && !time.Now().Before(b.paused)
-	return b.alive() && !paused && b.clock() < b.terms.Until+killTime
+	return b.alive() && (b.unleased || !paused && b.clock() < b.terms.Until+killTime)
 }
 
 // alive reports whether the application runs or is paused. The caller holds world.mu.
@@ -207,7 +217,7 @@ func (b *boot) alive() bool {
 	if b.app == nil || !b.killed.IsZero() && !time.Now().Before(b.killed) {
 		return false
 	}
-	return b.clock() < b.terms.Until+b.terms.MaxPause+killTime
+	return b.unleased || b.clock() < b.terms.Until+b.terms.MaxPause+killTime
 }
 
 // signalTime is when a signal that holdfast sends now arrives: a frozen one sends nothing until it wakes. The caller holds world.mu.
@@ -562,14 +572,21 @@ func (w simWriter) FlushAgain(patience time.Duration) error {
 	return errors.New("the upload made no progress")
 }
 
-// commit adds a transaction to the file. The caller holds world.mu.
-func (b *boot) commit() {
-	b.db.head = &commit{parent: b.db.head, number: len(b.commits)}
-	b.commits, b.unsynced = append(b.commits, b.db.head), b.unsynced+1
+// commit adds a transaction that passes no gate to the file. The caller holds world.mu.
+func (b *boot) commit() { b.add(&commit{parent: b.db.head, number: b.nextNumber()}) }
+
+func (w *world) nextNumber() int {
+	w.numbers++
+	return w.numbers
+}
+
+func (b *boot) add(c *commit) {
+	b.db.head = c
+	b.commits, b.unsynced = append(b.commits, c), b.unsynced+1
 	b.wal.Frames++
 }
 
-// Spawn checks that the file has every replicated commit.
+// Spawn checks that the file has every commit that was replicated, confirmed or acknowledged.
 func (w simWriter) Spawn() (*child.Process, error) {
 	w.change(func() {
 		if !w.db.head.includes(w.replicated) {
@@ -578,19 +595,35 @@ func (w simWriter) Spawn() (*child.Process, error) {
 		if !w.db.head.includes(w.confirmed) {
 			w.violate("%s starts without commit %d, which a sync has confirmed", w.name, w.confirmed.number)
 		}
+		w.requireAcknowledged()
 	})
-	return w.startApplication(w.p, func() {
-		var c *commit
-		w.do(func() {
-			w.commit()
-			c = w.db.head
-		})
-		w.syncAfter(w.p, func() { w.confirm(c) })
+	return w.startApplication(w.p, func(start int) {
+		if c := w.commitBehindGate(w.p, start); c != nil {
+			w.syncAfter(w.p, func() { w.confirm(c) })
+		}
 	})
 }
 
+// requireAcknowledged compares the file with what a standby has promised, and with what plain Litestream would have kept.
+// The caller holds world.mu.
+func (b *boot) requireAcknowledged() {
+	present := map[*commit]bool{}
+	for c := b.db.head; c != nil; c = c.parent {
+		present[c] = true
+	}
+	for _, c := range b.commits {
+		if !present[c] && c.isOwed(c.unsynced) && !b.excused {
+			b.violate("%s starts without the acknowledged commit %d (%+v)", b.name, c.number, c.promise)
+		}
+		if !present[c] {
+			c.promise = promise{}
+		}
+	}
+	b.excused = false
+}
+
 // startApplication checks that no other application runs, and then calls transact at its pace.
-func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Process, error) {
+func (b *boot) startApplication(p *primary.Primary, transact func(start int)) (*child.Process, error) {
 	var killed time.Time
 	b.do(func() { killed = b.killed })
 	wait.Sleep(b.powered, time.Until(killed)) // a frozen holdfast gets no further with a reload than its kill
@@ -600,7 +633,7 @@ func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Pro
 	}
 	b.change(func() {
 		for _, other := range b.hosts {
-			if other.boot.writing() {
+			if other.boot.writing() && !b.unleased {
 				b.violate("%s starts its application while that of %s writes", b.name, other.name)
 			}
 		}
@@ -627,7 +660,7 @@ func (b *boot) startApplication(p *primary.Primary, transact func()) (*child.Pro
 				commits = alive && b.writing() && !b.full
 			})
 			if commits {
-				transact()
+				transact(g.start)
 			}
 		}
 	})

@@ -111,7 +111,8 @@ func TestPowerCutAfterEachStep(t *testing.T) {
 		"deploy": (*simHost).restart,
 		"failover": func(primary *simHost) {
 			route(faults[0], primary)
-			time.AfterFunc(12*time.Second, func() { route(healthy, primary) })
+			cutLink(primary)
+			time.AfterFunc(12*time.Second, primary.heal)
 		},
 	}
 	for name, change := range changes {
@@ -162,7 +163,7 @@ func crashAtStep(t *testing.T, s setup, number int, change func(primary *simHost
 func TestBusyStandbyWatchesThePrimary(t *testing.T) {
 	each(t, 2, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		w.do(func() { w.restoreTime = time.Minute })
-		newcomer := w.addHost(false)
+		newcomer := w.addHost()
 		time.Sleep(5 * time.Second)
 		for _, h := range w.hosts {
 			if h != newcomer {

@@ -15,7 +15,7 @@ import (
 
 var (
 	healthy       = network{latency: 20 * time.Millisecond}
-	withPromises  = setup{promises: true}
+	bucketOnly    = setup{async: true, apart: true} // only the lease in the bucket decides
 	withDirectory = setup{directory: true, syncs: true}
 )
 
@@ -91,6 +91,9 @@ func (w *world) checkCommits() {
 			keep(file.head)
 		}
 	}
+	for _, file := range w.archived {
+		keep(file.head)
+	}
 	if i := slices.IndexFunc(w.commits, func(c *commit) bool { return !kept[c] && !c.unsynced }); i >= 0 {
 		w.violate("commit %d is in no file", i)
 	}
@@ -115,9 +118,12 @@ func (w *world) lost(primary *simHost) (n int) {
 
 // promote asks h for a promotion, as `holdfast sqlite promote` does. Only a standby answers.
 func (h *simHost) promote(planned bool) standby.Reply {
-	var n *node
-	h.do(func() { n = h.boot.node })
-	request := standby.Request{Planned: planned, Reply: make(chan standby.Reply, 1)}
+	return h.request(standby.Request{Planned: planned})
+}
+
+func (h *simHost) request(request standby.Request) standby.Reply {
+	n := h.current()
+	request.Reply = make(chan standby.Reply, 1)
 	if n == nil {
 		return standby.Reply{Error: "not running"}
 	}
@@ -153,26 +159,39 @@ func route(n network, hosts ...*simHost) {
 }
 
 func TestRandomFaults(t *testing.T)             { randomFaults(t, seeds(10, 500), setup{}) }
-func TestRandomFaultsWithPromises(t *testing.T) { randomFaults(t, seeds(10, 500), withPromises) }
+func TestRandomFaultsAsynchronous(t *testing.T) { randomFaults(t, seeds(6, 500), setup{async: true}) }
 func TestRandomFaultsWithCron(t *testing.T)     { randomFaults(t, seeds(10, 500), setup{cron: true}) }
 func TestRandomFaultsInADirectory(t *testing.T) { randomFaults(t, seeds(1, 40), withDirectory) }
 func TestRandomFaultsWithSyncs(t *testing.T) {
-	randomFaults(t, seeds(4, 300), setup{syncs: true, promises: true})
+	randomFaults(t, seeds(4, 300), setup{syncs: true})
 }
 
 func (w *world) heal() {
 	w.do(func() {
 		for _, h := range w.hosts {
-			h.network, h.peers, h.full = healthy, healthy, false
+			h.network, h.peers, h.full = healthy, w.usualPeers(), false
 		}
 	})
+}
+
+// loseDisk destroys a host while failover is ready, and brings it back empty.
+func (w *world) loseDisk(victim *simHost) {
+	w.heal()
+	time.Sleep(35 * time.Second)
+	writers := w.writers()
+	if w.scratch != "" || w.async || w.cron || len(writers) != 1 || !writers[0].current().CurrentHealth().FailoverReady {
+		return
+	}
+	victim.powerOff()
+	victim.wipe()
+	time.Sleep(3 * time.Second)
+	victim.powerOn()
 }
 
 // randomFaults goes on until the primary has started three more times. A seed does not decide the
 // order of goroutines, so a fixed number of faults may cause no failover at all.
 func randomFaults(t *testing.T, seeds uint64, s setup) {
 	const leastFaults, mostFaults, leastStarts = 20, 200, 4
-	promises := s.promises
 	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
 		for n := 0; n < leastFaults || len(w.history()) < leastStarts; n++ {
@@ -186,7 +205,7 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 			if s.directory {
 				w.changeDatabases(victim)
 			}
-			switch pick(17) {
+			switch pick(22) {
 			case 0:
 				victim.powerOff()
 				time.Sleep(w.upTo(10 * time.Second))
@@ -201,7 +220,7 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 			case 5:
 				victim.restart()
 			case 6:
-				planned := pick(2) == 0 || promises // by hand, a host without a promise replaces a primary that may run
+				planned := pick(2) == 0
 				w.running.Go(func() { victim.promote(planned) })
 			case 7:
 				victim.damageReplica()
@@ -212,12 +231,28 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 				w.do(func() { victim.peers = fault })
 			case 10:
 				if len(w.hosts) < 4 {
-					w.addHost(promises && pick(2) == 0)
+					w.addHost()
 				}
 			case 11:
 				victim.ageEpoch()
 			case 12:
 				w.running.Go(victim.reload)
+			case 13:
+				cutLink(victim)
+				route(stall, victim)
+			case 14:
+				route(noUploads, victim)
+			case 15:
+				for _, h := range w.hosts {
+					h.powerOff()
+					time.Sleep(w.upTo(time.Duration(pick(2)) * time.Second))
+				}
+				for _, h := range w.hosts {
+					time.Sleep(w.upTo(6 * time.Second))
+					h.powerOn()
+				}
+			case 16:
+				w.loseDisk(victim)
 			default:
 				w.heal()
 			}
@@ -225,13 +260,21 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 		}
 		w.heal()
 		time.Sleep(70 * time.Second) // late writes arrive for 30 s
+		if len(w.writers()) == 0 {   // a primary that was alone for a while has the long lease
+			time.Sleep(failover.LongLease)
+		}
 		w.only(t, seed)
+		w.do(func() {
+			if w.protected == 0 && !s.async {
+				t.Error("no commit has waited for a standby")
+			}
+		})
 	})
 }
 
-func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
+func TestAsynchronousStandbyTakesOverWithinEightSeconds(t *testing.T) {
 	var worst time.Duration
-	each(t, seeds(8, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+	eachWith(t, seeds(8, 100), bucketOnly, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		primary.powerOff()
 		cut := time.Now()
 		time.Sleep(10 * time.Second)
@@ -247,7 +290,7 @@ func TestStandbyTakesOverWithinEightSeconds(t *testing.T) {
 // The primary sends them for one more lease. Then come the delay, a lease of silence, and the handover.
 func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
 	var worst, worstSinceCut time.Duration
-	each(t, seeds(5, 200), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+	eachWith(t, seeds(5, 200), bucketOnly, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		fault, cut := faults[seed%5], time.Now()
 		route(fault, primary)
 		time.Sleep(fault.late + 20*time.Second)
@@ -270,7 +313,7 @@ func TestStandbyTakesOverAfterTheLastHeartbeat(t *testing.T) {
 
 // Only the former primary has the commits that an outage kept from the bucket.
 func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
-	each(t, seeds(10, 400), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+	eachWith(t, seeds(10, 400), bucketOnly, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5]}[seed%5], w.hosts...)
 		length := w.upTo([]time.Duration{8 * time.Second, 40 * time.Second}[seed/5%2])
 		time.Sleep(length)
@@ -327,7 +370,7 @@ func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
 			time.Sleep(w.upTo(3 * time.Second))
 			h.powerOff()
 			h.powerOn()
-			w.addHost(false) // it must get every row from the bucket
+			w.addHost() // it must get every row from the bucket
 			time.Sleep(25 * time.Second)
 			if len(w.writers()) == 0 { // the cut came before the last heartbeat, so the lease of a single host still counts
 				time.Sleep(failover.LongLease)
@@ -407,7 +450,7 @@ func keptEpochs(t *testing.T, r *replica.Replica, e *replica.Epoch) (kept []*rep
 }
 
 func TestSlowBucketKeepsThePrimary(t *testing.T) {
-	each(t, 2, func(t *testing.T, seed uint64, w *world, _ *simHost) {
+	eachWith(t, 2, bucketOnly, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		route(network{latency: 900 * time.Millisecond}, w.hosts...)
 		time.Sleep(time.Minute)
 		if w.only(t, seed); len(w.history()) != 1 {
@@ -418,7 +461,7 @@ func TestSlowBucketKeepsThePrimary(t *testing.T) {
 
 // The default lease cannot be renewed at all here, so the primary lengthens it after one restart.
 func TestVerySlowBucketStretchesTheLease(t *testing.T) {
-	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *simHost) {
+	eachWith(t, seeds(4, 60), bucketOnly, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		route(network{latency: time.Duration(1500+seed%4*500) * time.Millisecond}, w.hosts...)
 		time.Sleep(4 * time.Minute)
 		starts := len(w.history())
@@ -430,7 +473,7 @@ func TestVerySlowBucketStretchesTheLease(t *testing.T) {
 }
 
 func TestShortPausesOfTheBucketKeepThePrimary(t *testing.T) {
-	each(t, seeds(4, 60), func(t *testing.T, seed uint64, w *world, _ *simHost) {
+	eachWith(t, seeds(4, 60), bucketOnly, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		for range 5 {
 			route(network{hang: true}, w.hosts...)
 			time.Sleep(2200 * time.Millisecond)
@@ -463,8 +506,8 @@ func TestPrimaryWithAFullDiskHandsOver(t *testing.T) {
 	})
 }
 
-func TestPromisesRideOutAnOutage(t *testing.T) {
-	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
+func TestAsynchronousStandbyRenewsTheLeaseInAnOutage(t *testing.T) {
+	eachWith(t, seeds(6, 300), setup{async: true}, func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}, faults[5], faults[7]}[seed%6], w.hosts...)
 		time.Sleep(72 * time.Second)
 		route(healthy, w.hosts...)
@@ -475,96 +518,33 @@ func TestPromisesRideOutAnOutage(t *testing.T) {
 	})
 }
 
-// The new host reaches the bucket, where the primary is silent, and has promised nothing.
+// The new host reaches the bucket, where the primary is silent, and renews no lease.
 func TestNewHostDuringAnOutage(t *testing.T) {
-	eachWith(t, seeds(4, 100), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		route(faults[1], w.hosts...)
-		time.Sleep(w.upTo(10 * time.Second))
-		newcomer := w.addHost(seed/2%2 == 0)
-		time.Sleep(time.Minute)
-		route(healthy, w.hosts...)
-		time.Sleep(30 * time.Second)
-		if w.only(t, seed) != primary || len(w.history()) != 1 {
-			t.Fatalf("seed %d: the application was restarted", seed)
-		}
-		for _, h := range w.hosts { // with the others gone, even a host without the option may take over
-			if h != primary && h != newcomer {
+	for _, s := range []setup{{}, {async: true}} {
+		eachWith(t, seeds(2, 100), s, func(t *testing.T, seed uint64, w *world, primary *simHost) {
+			route(faults[1], w.hosts...)
+			time.Sleep(w.upTo(10 * time.Second))
+			newcomer := w.addHost()
+			time.Sleep(time.Minute)
+			route(healthy, w.hosts...)
+			time.Sleep(30 * time.Second)
+			w.requireStarts(t, seed, 1)
+			for _, h := range w.others(primary, newcomer) {
 				h.powerOff()
 			}
-		}
-		time.Sleep(15 * time.Second)
-		primary.powerOff()
-		time.Sleep(15 * time.Second)
-		if w.only(t, seed) != newcomer {
-			t.Errorf("seed %d: the new host did not take over", seed)
-		}
-	})
-}
-
-// The last heartbeat may be older than the roster, so only a claim shows a new host that it is not on it.
-func TestHostOutsideTheRosterClaimsOnlyOnce(t *testing.T) {
-	eachWith(t, 2, withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		others := slices.Clone(w.hosts)
-		route(faults[1], others...)
-		time.Sleep(time.Second)
-		newcomer := w.addHost(false)
-		var b *boot
-		w.do(func() { b = newcomer.boot })
-		r := replica.New(b)
-		beat, err := r.Heartbeat(t.Context(), &replica.Epoch{Number: w.history()[0].epoch})
-		if err != nil {
-			t.Fatal(err)
-		}
-		beat.Promises.Roster = nil
-		if err := r.WriteHeartbeat(t.Context(), w.history()[0].epoch, beat, time.Second); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(time.Minute)
-		if numbers, err := r.Numbers(t.Context()); err != nil || slices.Max(numbers) != w.history()[0].epoch+1 {
-			t.Errorf("seed %d: epochs %v, %v", seed, numbers, err)
-		}
-		route(healthy, others...)
-		time.Sleep(40 * time.Second)
-		if w.only(t, seed) != primary {
-			t.Errorf("seed %d: the primary was replaced", seed)
-		}
-	})
-}
-
-func TestPromisesDoNotPreventAFailover(t *testing.T) {
-	eachWith(t, seeds(6, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		limit := 8 * time.Second
-		if seed/2%2 == 0 {
+			time.Sleep(15 * time.Second)
 			primary.powerOff()
-		} else { // it gets promises until a standby claims
-			route(faults[1], primary)
-			limit = 14 * time.Second
-		}
-		time.Sleep(limit)
-		if w.only(t, seed) == primary {
-			t.Errorf("seed %d: no failover", seed)
-		}
-	})
-}
-
-// A standby that reaches the bucket says so, and the primary stops as soon as it would without promises.
-func TestPromisesDoNotAddToTheLossOfACutOffPrimary(t *testing.T) {
-	eachWith(t, seeds(8, 200), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		route([]network{faults[0], faults[1], faults[3], {hang: true, writesOnly: true}}[seed/2%4], primary)
-		time.Sleep(failover.MinLease + 250*time.Millisecond) // the simulated primary checks its lease every 200 ms
-		if slices.Contains(w.writers(), primary) {
-			t.Errorf("seed %d: the old application still writes", seed)
-		}
-		time.Sleep(5 * time.Second)
-		if w.only(t, seed) == primary {
-			t.Errorf("seed %d: no failover", seed)
-		}
-	})
+			time.Sleep(15 * time.Second)
+			if w.only(t, seed) != newcomer {
+				t.Errorf("seed %d: the new host did not take over", seed)
+			}
+		})
+	}
 }
 
 // A standby that is first to notice the end of a pause must not take the primary for cut off.
-func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
-	eachWith(t, seeds(6, 300), withPromises, func(t *testing.T, seed uint64, w *world, _ *simHost) {
+func TestLinkRidesOutPausesOfAnyLength(t *testing.T) {
+	each(t, seeds(6, 300), func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		for range 6 {
 			route([]network{faults[0], faults[1], {hang: true, writesOnly: true}}[seed%3], w.hosts...)
 			time.Sleep(time.Second + w.upTo(5*time.Second))
@@ -573,21 +553,6 @@ func TestPromisesRideOutPausesOfAnyLength(t *testing.T) {
 		}
 		if w.only(t, seed); len(w.history()) != 1 {
 			t.Errorf("seed %d: the application was restarted", seed)
-		}
-	})
-}
-
-func TestStandbyThatCannotTakeOverKeepsPromising(t *testing.T) {
-	eachWith(t, seeds(2, 50), withPromises, func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		w.do(func() {
-			for _, h := range w.hosts {
-				h.full = h != primary
-			}
-		})
-		route(faults[1], primary)
-		time.Sleep(30 * time.Second)
-		if w.only(t, seed) != primary || len(w.history()) != 1 {
-			t.Errorf("seed %d: the application was stopped", seed)
 		}
 	})
 }
@@ -609,7 +574,7 @@ func TestStandbyWithoutTheBucketStaysOne(t *testing.T) {
 // The negative control: the simulator must notice a clock that breaks the assumption.
 func TestSlowClockIsCaught(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := simulate(t, 1, 2, setup{})
+		w := simulate(t, 1, 2, bucketOnly)
 		w.do(func() { w.hosts[0].rate = 0.5 })
 		route(faults[0], w.hosts[1])
 		time.Sleep(5 * time.Second)

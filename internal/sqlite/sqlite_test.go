@@ -43,7 +43,7 @@ func TestToken(t *testing.T) {
 	get := func(route, token string) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, route, nil)
 		r.Header.Set("Authorization", "Bearer "+token)
-		n.monitoringRoutes().ServeHTTP(w, r)
+		n.monitoringRoutes(http.NotFoundHandler()).ServeHTTP(w, r)
 		return w
 	}
 	if get("/metrics", "wrong").Code != 401 || get("/metrics", "secret").Code != 200 {

@@ -30,8 +30,12 @@ const killTime = 200 * time.Millisecond // from the guard's deadline, which is 2
 type network struct {
 	latency                  time.Duration
 	refuse, hang, writesOnly bool
-	loseReplies              bool          // of writes, which take effect
-	onlyUploads              bool          // those of Litestream pass, and every other request hangs
+	loseReplies              bool // of writes, which take effect
+	onlyUploads              bool // those of Litestream pass, and every other request hangs
+	noUploads                bool // those are refused, and every other request passes
+	onlyRecords              bool // only the records of the standby pass
+	noDeletes                bool
+	lateCurrent              time.Duration // a record that calls the standby current gets no answer, and arrives this much later
 	late                     time.Duration // a write that hangs arrives up to this much later
 }
 
@@ -51,6 +55,14 @@ type world struct {
 	replicated *commit              // the last one that reached an open epoch, or that its primary counted, while its application ran
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
 	violations []string
+
+	async, apart, checksAsync, follows bool    // see setup
+	logs                               string  // has the hosts' commit logs
+	numbers                            int     // of commits, also of those that have failed
+	protected                          int     // commits that were acknowledged beside a current standby
+	excused                            bool    // a person has given up what the next primary lacks
+	unleased                           bool    // no guard stops an application
+	archived                           []image // the kept files of disks that were replaced
 
 	syncs         bool    // the application syncs after each commit
 	confirmed     *commit // the last one for which that has succeeded
@@ -80,9 +92,8 @@ type start struct {
 
 type simHost struct {
 	*world
-	name     string
-	rate     float64 // of its clock
-	promises bool    // it runs with --peer-address
+	name string
+	rate float64 // of its clock
 
 	// Guarded by world.mu.
 	network network
@@ -90,36 +101,41 @@ type simHost struct {
 	full    bool      // its disk
 	peers   network   // its route to the other hosts
 	boots   int
+	disks   int // that were replaced
 	boot    *boot
 }
 
 // setup says how the hosts run.
 type setup struct {
-	promises, directory bool
-	cron                bool // a job on each host keeps committing
-	brokenSeals         bool // and does so despite a seal
-	syncs               bool
-	alwaysBases         bool // no promotion of an abstract file uploads a snapshot
+	directory   bool
+	async       bool // every host runs with --async
+	checksAsync bool // and the oracle expects no loss all the same
+	apart       bool // the hosts cannot reach each other
+	follows     bool // every host but the first runs `follow`
+	cron        bool // a job on each host keeps committing
+	brokenSeals bool // and does so despite a seal
+	syncs       bool
+	alwaysBases bool // no promotion of an abstract file uploads a snapshot
 }
 
 func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
 	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
-	w.syncs = s.syncs
+	w.syncs, w.async, w.apart, w.checksAsync, w.follows, w.logs = s.syncs, s.async, s.apart, s.checksAsync, s.follows, testenv.Memory(t)
 	if s.directory {
 		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
 	}
 	t.Cleanup(func() { cancel(); w.running.Wait(); time.Sleep(time.Minute) })
 	for range hosts {
-		w.addHost(s.promises)
+		w.addHost()
 	}
 	return w
 }
 
-func (w *world) addHost(promises bool) (h *simHost) {
+func (w *world) addHost() (h *simHost) {
 	w.do(func() {
-		h = &simHost{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), promises: promises, network: healthy, peers: healthy}
+		h = &simHost{world: w, name: fmt.Sprint("host", len(w.hosts)), rate: 0.996 + 0.008*w.random.Float64(), network: healthy, peers: w.usualPeers()}
 		h.boot = &boot{simHost: h, files: files{state: statedir.State{Node: h.name}}}
 		if w.scratch != "" {
 			h.boot.root = filepath.Join(w.scratch, h.name)
@@ -130,36 +146,11 @@ func (w *world) addHost(promises bool) (h *simHost) {
 	return h
 }
 
-// askPeer delivers a request for a promise. It may arrive after its sender has given up, and its answer may be lost.
-func (b *boot) askPeer(ctx context.Context, address string, request []byte) ([]byte, error) {
-	var peer *simHost
-	var routes [2]network
-	b.do(func() {
-		peer = b.hosts[slices.IndexFunc(b.hosts, func(h *simHost) bool { return h.name == address })]
-		routes = [2]network{b.peers, peer.peers}
-	})
-	answer := make(chan []byte, 1)
-	delay := b.upTo(routes[0].latency + routes[1].latency + routes[0].late + routes[1].late)
-	time.AfterFunc(delay, func() {
-		var n *node
-		b.do(func() {
-			if p := peer.boot; p.listening && p.powered.Err() == nil && b.powered.Err() == nil && time.Now().After(peer.frozen) && time.Now().After(b.frozen) {
-				n = p.node
-			}
-		})
-		if n != nil && !routes[0].refuse && !routes[1].refuse {
-			if promise, _ := n.AnswerPromise(request); !routes[0].hang && !routes[1].hang && !routes[0].loseReplies && !routes[1].loseReplies {
-				answer <- promise
-			}
-		}
-	})
-	select {
-	case promise := <-answer:
-		wait.Sleep(ctx, b.upTo(routes[0].latency+routes[1].latency))
-		return promise, ctx.Err()
-	case <-ctx.Done():
-		return nil, ctx.Err()
+func (w *world) usualPeers() network {
+	if w.apart {
+		return network{refuse: true}
 	}
+	return healthy
 }
 
 func (w *world) do(f func()) {
@@ -197,6 +188,9 @@ func (w *world) writers() (all []*simHost) {
 // uploadKey marks the context of a request by Litestream.
 type uploadKey struct{}
 
+// recordKey marks that of a record of the standby.
+type recordKey struct{}
+
 // request delays a request, and runs effect if and when it reaches the bucket.
 func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 	thaw := func() {
@@ -210,7 +204,8 @@ func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 	if b.do(func() { n = b.network }); n.writesOnly && !write {
 		n = network{latency: n.latency}
 	}
-	n.hang = n.hang || n.onlyUploads && ctx.Value(uploadKey{}) == nil
+	n.hang = n.hang || n.onlyUploads && ctx.Value(uploadKey{}) == nil || n.onlyRecords && ctx.Value(recordKey{}) == nil
+	n.refuse = n.refuse || n.noUploads && ctx.Value(uploadKey{}) != nil
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -249,6 +244,18 @@ func (b *boot) URL() string { return "s3://simulated" }
 
 func (b *boot) Put(ctx context.Context, key string, body io.Reader) error {
 	data, _ := io.ReadAll(body)
+	if strings.HasSuffix(key, ".ltx") {
+		ctx = context.WithValue(ctx, uploadKey{}, true)
+	} else if strings.HasPrefix(key, "holdfast/standbys/") {
+		ctx = context.WithValue(ctx, recordKey{}, true)
+	}
+	var late time.Duration
+	b.do(func() { late = b.network.lateCurrent })
+	if late > 0 && ctx.Value(recordKey{}) != nil && bytes.Contains(data, []byte(`"current"`)) {
+		time.AfterFunc(late, func() { b.do(func() { b.store(key, data) }) })
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	return b.request(ctx, true, func() { b.store(key, data) })
 }
 
@@ -266,6 +273,9 @@ func (b *boot) Delete(ctx context.Context, keys ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	return b.request(ctx, true, func() {
+		if b.network.noDeletes {
+			return
+		}
 		for _, key := range keys {
 			delete(b.objects, key)
 		}

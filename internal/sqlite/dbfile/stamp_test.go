@@ -66,7 +66,7 @@ func TestNewWALContinuesOnlyAnUnchangedFile(t *testing.T) {
 			check(t, err)
 			defer d.Close()
 			check(t, d.Retain("db", 1))
-			if _, err := d.FirstIncrement(stamp, 2); (err == nil) != c.continues {
+			if _, err := d.FirstIncrement(stamp, nil, 2); (err == nil) != c.continues {
 				t.Errorf("the first increment: %v", err)
 			}
 		})

@@ -1,6 +1,9 @@
 package failover
 
-import "github.com/holdfast-db/holdfast/internal/sqlite/replica"
+import (
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
+)
 
 // Right is the reason for which a host may lead.
 type Right int
@@ -41,7 +44,7 @@ type Candidate struct {
 func Judge(s Succession, c Candidate) Right {
 	wasWriter := s.Writer.Node == c.Node
 	// A reboot loses what synchronous=NORMAL had not flushed. A stop flushes it.
-	keptItsTail := c.OwnFile && (s.Writer.Instance == c.Instance || s.Beat.State == replica.Stopped)
+	keptItsTail := c.OwnFile && (s.Writer.Instance == c.Instance || s.Beat.State == replica.Stopped || mutation.RebootedPrimaryLeads.Active())
 	switch {
 	case s.Beat.Complete, s.Beat.OtherWriter, s.Beat.State == replica.Starting && s.Writer.Number > 0:
 		return AllUploaded
@@ -53,7 +56,7 @@ func Judge(s Succession, c Candidate) Right {
 		return LogIsStored
 	case c.Newcomer && !s.OtherHosts && s.Standby.Log == "":
 		return IsLone
-	case c.Async && !s.Standby.Current && !s.LeaseIsOthers(c):
+	case c.Async && !s.Standby.Current && !s.LeaseIsOthers(c), mutation.AnyStandbyTakesOver.Active():
 		return Asynchronous
 	case c.Consent:
 		return HasConsent
@@ -63,7 +66,7 @@ func Judge(s Succession, c Candidate) Right {
 
 // LeaseIsOthers reports whether another standby may still renew the lease of the writer's application.
 func (s Succession) LeaseIsOthers(c Candidate) bool {
-	named := s.Standby.Log != "" && s.Standby.Node != c.Node && !s.LogStored
+	named := s.Standby.Log != "" && s.Standby.Node != c.Node && !s.LogStored && !mutation.AnyStandbyTakesOver.Active()
 	return (named || s.Beat.Promises != nil) && s.Beat.State != replica.Stopped && s.Writer.Node != c.Node
 }
 

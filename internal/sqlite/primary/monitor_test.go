@@ -45,6 +45,7 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	defer n.Dir.Close()
 	n.Disk = host.LocalDisk{Host: n}
 	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(func() failover.Instant { return 0 }, 0)} // a slow machine must not end it
+	p.sender = p.newSender(n.FenceAfter)
 	p.keeper = &failover.Keeper{Replica: r, Clock: n.Clock, Lease: n.FenceAfter, Holder: p.Lease}
 	p.writer, err = p.openWriter(t.Context())
 	check(t, err)

@@ -54,10 +54,7 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 			t.Fatalf("heartbeat %+v", beat)
 		}
 
-		roster := must(r.Roster(ctx, 1))
-		for _, o := range must(r.List(ctx, rostersDir(1), "")) {
-			released.Decode[rosterRecord](t, release.Read(t, dir+o.Key))
-		}
+		roster := beat.Promises.Roster
 		reports := must(r.Reports(ctx, must(r.Nodes(ctx))))
 		notifiers := must(r.Notifiers(ctx, must(r.NotifierNodes(ctx))))
 		if len(reports) != 2 || len(notifiers) != 2 {
@@ -68,7 +65,7 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 			if report.Node == e.Node {
 				continue
 			}
-			if report.Role != RoleStandby || !report.Automatic || report.Epoch != 1 || !slices.Contains(roster, report.Member()) {
+			if report.Role != RoleStandby || !report.Automatic || report.Epoch != 1 || !slices.Contains(roster, report.Node+"@"+report.Address) {
 				t.Errorf("the standby reports %+v, and the roster is %q", report, roster)
 			}
 		}

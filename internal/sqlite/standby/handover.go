@@ -2,10 +2,12 @@ package standby
 
 import (
 	"context"
+	"errors"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // fenceWriter returns once the last writer can acknowledge no further commit, as far as this host can bring that about.
@@ -14,20 +16,27 @@ func (s *Standby) fenceWriter(ctx context.Context, claim *replica.Epoch, success
 	verdict := failover.Safe
 	right = s.rightIn(*succession, request.AllowDataLoss)
 	if request.automatic { // otherwise the primary may be stopping its application, whose last commits need this standby
-		s.Receiver.Fence()
+		s.fence()
 	}
 	switch onlyLinkLease := right == failover.HasLog && succession.Beat.Lease() > 0; {
 	case request.automatic && right == failover.NoRight:
 		return right, false, errNotDue
+	case !request.automatic && mutation.PromoteIgnoresTheLease.Active():
 	case !request.automatic || !onlyLinkLease:
 		if succession.Beat, verdict, err = s.AwaitHandover(ctx, claim, succession.Writer, claimed, request.patience); err != nil {
 			return right, false, err
 		}
 	}
-	s.Receiver.Fence()
+	s.fence()
 	right = s.rightIn(*succession, request.AllowDataLoss)
 	fenced = verdict == failover.Safe && !succession.LeaseIsOthers(s.Candidate(succession.Writer))
 	return right, fenced, s.requireRight(ctx, *succession, right, fenced, request)
+}
+
+func (s *Standby) fence() {
+	if !mutation.StandbyConfirmsAfterItsClaim.Active() {
+		s.Receiver.Fence()
+	}
 }
 
 // requireRight fails for a takeover that nobody has asked for and that may lose commits, or leave a primary acknowledging them.
@@ -68,6 +77,9 @@ func (s *Standby) findTail(ctx context.Context, succession failover.Succession, 
 		s.tail, err = s.copy.Missing(ctx, s.log, end)
 	}
 	needed := right == failover.HasLog || right == failover.LogIsStored
+	if needed && err == nil && s.log == nil {
+		err = errors.New("the commit log is gone")
+	}
 	switch {
 	case err == nil:
 		return needed, nil

@@ -113,7 +113,8 @@ func (s *Standby) tendSilence(ctx context.Context) error {
 	view, state := s.Upstream.View(), s.Receiver.State()
 	var judged time.Time
 	s.update(func() {
-		if judged = s.judged; !view.Down || s.HearsPrimary() {
+		judged = s.judged
+		if !view.Down || s.HearsPrimary() {
 			s.barred = nil
 		}
 	})

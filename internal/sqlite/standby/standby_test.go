@@ -4,14 +4,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
 func currentStandby() *Standby {
 	s := &Standby{Host: &host.Host{Owner: &localfile.Owner{File: &localfile.File{}}}, ready: true, current: time.Now(), assessed: time.Now()}
-	s.Automatic, s.MaxLag = true, time.Minute
+	s.Automatic, s.MaxLag, s.Clock = true, time.Minute, func() failover.Instant { return time.Hour }
+	s.Receiver = stream.NewReceiver("", s.Clock)
 	return s
 }
 
@@ -29,24 +32,20 @@ func TestTakeoverIsNoStall(t *testing.T) {
 func TestStandbyIsHealthyOnceOthersCountOnIt(t *testing.T) {
 	for name, c := range map[string]struct {
 		reported bool
-		member   string
-		promises *replica.Promises
+		primary  host.PrimaryView
 		healthy  bool
 	}{
-		"before its first report":    {false, "", nil, false},
-		"after it":                   {true, "", nil, true},
-		"before the first roster":    {true, "b", &replica.Promises{}, false},
-		"not in the roster":          {true, "b", &replica.Promises{Roster: []string{"c"}}, false},
-		"in the roster":              {true, "b", &replica.Promises{Roster: []string{"b"}}, true},
-		"a primary without promises": {true, "b", nil, true},
-		"a standby without promises": {true, "", &replica.Promises{}, true},
+		"before its first report":     {false, host.PrimaryView{}, false},
+		"beside a primary of 1.0":     {true, host.PrimaryView{}, true},
+		"before the primary names it": {true, host.PrimaryView{Link: &replica.Link{}}, false},
+		"beside the long lease":       {true, host.PrimaryView{Alone: true}, false},
 	} {
 		s := currentStandby()
 		if c.reported {
 			s.MarkReported(replica.RoleStandby)
 		}
-		s.Upstream.Record(host.PrimaryView{Uncounted: host.Uncounted(replica.Heartbeat{Time: time.Now(), State: replica.Running, Promises: c.promises}, c.member)})
-		if h := s.health(); h.Healthy() != c.healthy || (h.WaitingFor == "") != c.healthy || !h.FailoverReady {
+		s.Upstream.Record(c.primary)
+		if h := s.health(); h.Healthy() != c.healthy || (h.WaitingFor == "") != c.healthy || h.FailoverReady {
 			t.Errorf("%s: %+v", name, h)
 		}
 	}

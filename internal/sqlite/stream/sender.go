@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // Source reads the commits of a primary's files. It is safe for concurrent use.
@@ -272,12 +273,12 @@ func (s *Sender) keepRecord(ctx context.Context) {
 
 // store flushes first, because a host that has given its standby up leads again after a reboot, with only what its disk has.
 func (s *Sender) store(ctx context.Context, record replica.Standby) error {
-	if record.Log != "" && !record.Current {
+	if record.Log != "" && !record.Current && !mutation.StandbyIsGivenUpUnflushed.Active() {
 		_ = s.source.Flush() // a disk that fails is no reason to wait for a dead standby
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*replica.RequestTimeout)
 	defer cancel()
-	if err := s.write(ctx, record); err != nil {
+	if err := s.write(ctx, record); err != nil || mutation.StandbyIsGivenUpUnlisted.Active() {
 		return err
 	}
 	return s.RequireNoClaim(ctx)
@@ -286,6 +287,9 @@ func (s *Sender) store(ctx context.Context, record replica.Standby) error {
 // write relies on the clock to order the records of an instance, which lives within one boot.
 func (s *Sender) write(ctx context.Context, record replica.Standby) error {
 	s.recordKey = max(s.recordKey+1, s.Clock())
+	if mutation.StandbyRecordsShareAKey.Active() {
+		s.recordKey = 1
+	}
 	return s.Replica.WriteStandby(ctx, s.Instance, s.recordKey, record)
 }
 

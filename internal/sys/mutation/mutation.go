@@ -1,6 +1,6 @@
-// Package mutation names the deliberate bugs that the oracles of e2e/history must detect. A build
-// has them only with the tag "mutations", and the variable Env then chooses one. Otherwise the
-// compiler removes their branches. The simulator's bugs are in package cluster.
+// Package mutation names the deliberate bugs that the oracles of e2e/history and of the SQLite
+// simulator must detect. A build has them only with the tag "mutations", and the variable Env then chooses one. Otherwise the
+// compiler removes their branches. The bugs of the Postgres simulator are in package cluster.
 package mutation
 
 // Env names the environment variable that holds the active Mutation.
@@ -23,6 +23,17 @@ const (
 	ColdStartReportsLoss      Mutation = "cold-start-reports-loss"
 	DamageNeedsReinit         Mutation = "damage-needs-reinit"
 	RestorePassesLostTarget   Mutation = "restore-passes-lost-target"
+)
+
+// The mutations of SQLite's failover.
+const (
+	AnyStandbyTakesOver          Mutation = "any-standby-takes-over"
+	StandbyRecordsShareAKey      Mutation = "standby-records-share-a-key"
+	StandbyConfirmsAfterItsClaim Mutation = "standby-confirms-after-its-claim"
+	RebootedPrimaryLeads         Mutation = "rebooted-primary-leads"
+	StandbyIsGivenUpUnflushed    Mutation = "standby-is-given-up-unflushed"
+	StandbyIsGivenUpUnlisted     Mutation = "standby-is-given-up-unlisted"
+	PromoteIgnoresTheLease       Mutation = "promote-ignores-the-lease"
 )
 
 // Active reports whether this build has the bug.
