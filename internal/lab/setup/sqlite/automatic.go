@@ -18,7 +18,7 @@ const standIn = `: > "$LAB_SERVING"; exec sleep 100000`
 const listenPort = "7481"
 
 func automaticKind() setup.Kind {
-	return runKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run` on two hosts, which fail over by themselves", func() setup.System { return newAutomatic() })
+	return runKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run --async` on two hosts, which fail over by themselves", func() setup.System { return newAutomatic() })
 }
 
 func runKind(name, about string, system func() setup.System) setup.Kind {
@@ -45,7 +45,7 @@ func (t runTool) replicate(ctx context.Context, n *node) error {
 	if err := n.Host.Put(ctx, tokenFile, []byte(t.token), 0o600); err != nil {
 		return err
 	}
-	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", standIn,
+	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", standIn, "--async",
 		"--listen", listenAddress(n), "--token-file", tokenFile)
 	cmd.Env = append(cmd.Env, "LAB_SERVING="+servingFile(n))
 	return n.start(ctx, cmd)

@@ -35,8 +35,10 @@ func (h holdfast) restore(ctx context.Context, n *node) error {
 	return n.runRecovery(ctx, h.command(n, "restore", h.r.url(), n.Path))
 }
 
+// promote needs consent, because the writer's commits wait for no standby.
 func (holdfast) promote(ctx context.Context, n *node) (setup.Recovery, error) {
-	return setup.Recovery{How: "holdfast sqlite promote made the standby the primary"}, n.runRecovery(ctx, n.command("holdfast", "sqlite", "promote", n.Path))
+	err := n.runRecovery(ctx, n.command("holdfast", "sqlite", "promote", n.Path, "--allow-data-loss"))
+	return setup.Recovery{How: "holdfast sqlite promote made the standby the primary"}, err
 }
 
 // peakMemory prints VmHWM, in kB, of the `holdfast sqlite` process that works in directory $1.
