@@ -61,12 +61,28 @@ func furnish(c Config) error {
 	if c.SharedNetwork {
 		return nil
 	}
+	if err := renewBootID(); err != nil {
+		return fmt.Errorf("give the host a boot id: %w", err)
+	}
 	// Without IPv6 on the host's link nothing is sent before a program sends.
 	err = os.WriteFile("/proc/sys/net/ipv6/conf/default/disable_ipv6", []byte("1"), 0)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("disable IPv6 on the host: %w", err)
 	}
 	return nil
+}
+
+// renewBootID lets programs tell a power cycle from their own restart, as on a real host.
+func renewBootID() error {
+	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
+	if err != nil {
+		return err
+	}
+	own := filepath.Join(etcDir, "boot_id")
+	if err := os.WriteFile(own, id, 0o444); err != nil {
+		return err
+	}
+	return unix.Mount(own, "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, "")
 }
 
 func openPath(path string) (int, error) {
