@@ -41,6 +41,16 @@ func newLabDriverCmd(env Env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return infraError(sqlitedriver.Serve(cmd.Context(), env.Stdin, env.Stdout))
 		},
+	}, &cobra.Command{
+		Use:     "serve SOCKET",
+		Short:   "Run the lab's drivers as the application of a setup (started by that setup)",
+		Example: "  holdfast lab-driver serve /run/driver.sock",
+		Hidden:  true,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			runtime.GOMAXPROCS(1) // as above
+			return infraError(driver.Serve(cmd.Context(), args[0], catalog.Engines()...))
+		},
 	})
 	return cmd
 }

@@ -76,6 +76,7 @@ type Experiment struct {
 
 	IntervalMs []int `yaml:"interval_ms,omitempty" config:"ms"` // replicated SQLite: time between uploads; one group each; default the setup's
 	SizeMB     []int `yaml:"size_mb,omitempty" config:"MB"`     // replicated SQLite: data beside the ledger; one group each; default 0
+	BucketMs   []int `yaml:"bucket_ms,omitempty" config:"ms"`   // replicated SQLite: simulated round trip to the bucket; one group each; default 0
 
 	Archive        []bool `yaml:"archive"`                          // commit: whether holdfast archives its WAL; one group each; default false
 	ArchiveTimeout int    `yaml:"archive_timeout" config:"seconds"` // site-loss, bucket-outage: of pgbackrest and barman-cloud; default 60
@@ -110,6 +111,7 @@ const (
 	maxScale      = 10000
 	maxPayload    = 1 << 20
 	minIntervalMs = 50
+	maxBucketMs   = 1000
 	maxLagMs      = 600_000
 	minMemory     = 128 // MB; with less there is no room for a server and its sessions
 	maxMemory     = 1 << 20
@@ -211,7 +213,7 @@ func (s *Study) defaults() {
 // one first.
 var targetsOf = map[string][]string{
 	"freeze":         {"host", "agent"},
-	"partition":      {"primary", "standby"},
+	"partition":      {"primary", "standby", "bucket"},
 	"lose-standbys":  {"host", "postgres"},
 	"double-failure": {"standby", "successor"},
 }
@@ -357,6 +359,9 @@ func (s *Study) validateExperiment(e *Experiment) error {
 	}
 	for i, mb := range e.SizeMB {
 		errs = append(errs, within(item("size_mb", i), float64(mb), 0, maxMegabytes))
+	}
+	for i, ms := range e.BucketMs {
+		errs = append(errs, within(item("bucket_ms", i), float64(ms), 0, maxBucketMs))
 	}
 	for i, l := range e.LagMs {
 		errs = append(errs, within(item("lag_ms", i), float64(l), 0, maxLagMs))

@@ -33,6 +33,7 @@ func TestConformance(t *testing.T) {
 	testenv.ToolsOnPath(t)
 	for _, name := range []string{
 		"sqlite-full", "sqlite-litestream", "sqlite-litestream-normal", "sqlite-litestream-follow", "holdfast-sqlite", "holdfast-sqlite-auto", "holdfast-sqlite-sync",
+		"holdfast-sqlite-standby", "holdfast-sqlite-standby-normal",
 		"pg-single", "pg-any1", "holdfast", "holdfast-fast", "patroni", "patroni-fast", "pgbackrest", "barman-cloud",
 	} {
 		t.Run(name, func(t *testing.T) {

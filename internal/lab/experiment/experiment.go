@@ -30,7 +30,7 @@ func (p Params) Label() string {
 	var b strings.Builder
 	for _, n := range names {
 		switch n {
-		case "clients", "via", "readers", "flush_times", "lag_ms", "standbys", "order", "ways", "promote", "target", "archive", "interval_ms", "size_mb", "script":
+		case "clients", "via", "readers", "flush_times", "lag_ms", "standbys", "order", "ways", "promote", "target", "archive", "interval_ms", "size_mb", "bucket_ms", "script":
 			fmt.Fprintf(&b, " %s=%v", n, p[n])
 		case "workload":
 			if p[n] == "tpcb-like" {

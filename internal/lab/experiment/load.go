@@ -72,15 +72,28 @@ type client struct {
 	proc     place.Process
 	said     bytes.Buffer // its stderr; read after it has ended
 	embedded bool
+	resident bool // it runs in the setup's application, which the setup may stop at any time
 	retired  bool // it is expected to end, perhaps without a word
 }
 
 // exited is closed when a driver ends that should be running.
 func (c *client) exited() <-chan struct{} {
-	if c == nil || c.retired {
+	if c == nil || c.mayEnd() {
 		return nil
 	}
 	return c.proc.Done()
+}
+
+func (c *client) mayEnd() bool { return c.retired || c.resident }
+
+// stoppedBySetup reports whether the driver has ended with the setup's application.
+func (c *client) stoppedBySetup() bool {
+	select {
+	case <-c.proc.Done():
+		return c.resident
+	default:
+		return false
+	}
 }
 
 // StartLoad creates the ledger, starts the main driver and, unless beside is nil, a second
@@ -139,6 +152,9 @@ func (l *Load) PrimaryDown() { l.main.retired = l.main.embedded }
 // Resume replaces the main driver if it went down or the setup's endpoint has changed.
 func (l *Load) Resume(ctx context.Context) error {
 	old, now := l.main, l.ledger.Endpoint()
+	if old.stoppedBySetup() {
+		old.retired = true
+	}
 	if !old.retired {
 		if now.Host == l.endpoint.Host && slices.Equal(now.Targets, l.endpoint.Targets) {
 			return nil
@@ -236,10 +252,14 @@ func (l *Load) startDriver(ctx context.Context, h place.Host, cfg driver.Config)
 	if err != nil {
 		return nil, err
 	}
-	c := &client{base: cfg.IDBase, before: l.attempts(), embedded: l.endpoint.Host != nil}
-	c.proc, err = h.Start(ctx, place.Cmd{
-		Path: "holdfast", Args: []string{"lab-driver"}, Stdin: bytes.NewReader(in), Stderr: &c.said, Stdout: &c.said,
-	})
+	c := &client{base: cfg.IDBase, before: l.attempts(), embedded: l.endpoint.Host != nil, resident: l.endpoint.Application != ""}
+	if c.resident {
+		c.proc, err = startResident(ctx, h, l.endpoint.Application, in)
+	} else {
+		c.proc, err = h.Start(ctx, place.Cmd{
+			Path: "holdfast", Args: []string{"lab-driver"}, Stdin: bytes.NewReader(in), Stderr: &c.said, Stdout: &c.said,
+		})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("start the driver on %s: %w", h.Name(), err)
 	}
@@ -342,12 +362,12 @@ func (l *Load) Stop(ctx context.Context) error {
 	}
 	err := l.Collector.Stop(ctx)
 	for i, d := range l.Collector.Drivers() {
-		if d.State != collector.Finished && !l.clients[i].retired {
+		if d.State != collector.Finished && !l.clients[i].mayEnd() {
 			err = errors.Join(err, fmt.Errorf("the driver did not finish its writes: %s", d.Why))
 		}
 	}
 	for _, c := range l.clients {
-		if c.retired {
+		if c.mayEnd() {
 			continue
 		}
 		select {

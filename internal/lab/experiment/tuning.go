@@ -11,7 +11,7 @@ import (
 // tunedSecondsPerMB estimates the time to create, upload and restore a database.
 const tunedSecondsPerMB = 0.12
 
-// Tuned repeats each group for every interval_ms and size_mb of the study, if the setup is Tunable.
+// Tuned repeats each group for every interval_ms, size_mb and bucket_ms of the study, if the setup is Tunable.
 func Tuned(spec config.Experiment, on setup.Kind, groups []Params) (all []Params) {
 	if !setup.Implements[setup.Tunable](on) {
 		return groups
@@ -31,9 +31,23 @@ func Tuned(spec config.Experiment, on setup.Kind, groups []Params) (all []Params
 				if size > 0 {
 					p["size_mb"] = size
 				}
-				all = append(all, p)
+				all = append(all, withBucketDelays(p, spec.BucketMs)...)
 			}
 		}
+	}
+	return all
+}
+
+func withBucketDelays(group Params, delays []int) (all []Params) {
+	if len(delays) == 0 {
+		return []Params{group}
+	}
+	for _, ms := range delays {
+		p := maps.Clone(group)
+		if ms > 0 {
+			p["bucket_ms"] = ms
+		}
+		all = append(all, p)
 	}
 	return all
 }
@@ -42,7 +56,8 @@ func Tuned(spec config.Experiment, on setup.Kind, groups []Params) (all []Params
 func (p Params) Tuning() setup.Tuning {
 	interval, _ := p["interval_ms"].(int)
 	size, _ := p["size_mb"].(int)
-	return setup.Tuning{Interval: time.Duration(interval) * time.Millisecond, SizeMB: size}
+	delay, _ := p["bucket_ms"].(int)
+	return setup.Tuning{Interval: time.Duration(interval) * time.Millisecond, SizeMB: size, BucketDelay: time.Duration(delay) * time.Millisecond}
 }
 
 // TuningTime estimates what the group's size_mb adds to a cell.

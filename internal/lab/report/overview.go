@@ -79,6 +79,9 @@ func variants(groups []result.Group) (all []variant) {
 		if mb, ok := result.Number(g.Params["size_mb"]); ok {
 			label += ", " + result.Count(mb) + " MB"
 		}
+		if ms, ok := result.Number(g.Params["bucket_ms"]); ok {
+			label += ", bucket at " + result.Duration(ms)
+		}
 		return label
 	}
 	keys, byBase := bases(groups)

@@ -66,6 +66,9 @@ func Conditions(params map[string]any) string {
 	if n, ok := Number(params["size_mb"]); ok {
 		parts = append(parts, Count(n)+" MB")
 	}
+	if n, ok := Number(params["bucket_ms"]); ok {
+		parts = append(parts, "bucket at a simulated "+Duration(n))
+	}
 	for _, k := range []string{"mode", "pattern", "call"} {
 		if t := ParamText(params[k]); t != "" && t != usualMode {
 			parts = append(parts, t)
@@ -96,6 +99,8 @@ func faultConditions(params map[string]any) []string {
 		parts = append(parts, "agent only")
 	case "standby":
 		parts = append(parts, "a standby")
+	case "bucket":
+		parts = append(parts, "from the bucket only")
 	case "postgres":
 		parts = append(parts, "Postgres only")
 	case "successor":

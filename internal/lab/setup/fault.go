@@ -47,6 +47,8 @@ const (
 	FreezeTakeover Fault = "freeze-takeover"
 	// StandbyPartition cuts a standby's host off for a while.
 	StandbyPartition Fault = "standby-partition"
+	// BucketPartition cuts only the primary's host off from the bucket for a while.
+	BucketPartition Fault = "bucket-partition"
 	// Partition cuts the primary's host off for a while; PartitionTakeover is the
 	// same, and a standby is promoted meanwhile.
 	Partition         Fault = "partition"

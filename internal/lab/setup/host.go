@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -62,9 +63,10 @@ func Flusher(hosts []place.Host) (flush func(context.Context) error, ok bool) {
 
 // API is an HTTP server that the lab calls from the server's own host.
 type API struct {
-	Host place.Host
-	Addr string
-	TLS  *tls.Config // nil for plain HTTP
+	Host  place.Host
+	Addr  string
+	TLS   *tls.Config // nil for plain HTTP
+	Token string      // a bearer token, or empty
 }
 
 // Get is Call without a body.
@@ -74,6 +76,20 @@ func (a API) Get(ctx context.Context, path string) error {
 
 // Call sends a request and fails unless the status is 2xx.
 func (a API) Call(ctx context.Context, method, path, body string) error {
+	_, err := a.exchange(ctx, method, path, body)
+	return err
+}
+
+// GetJSON is Get, and decodes the reply.
+func (a API) GetJSON(ctx context.Context, path string, into any) error {
+	reply, err := a.exchange(ctx, http.MethodGet, path, "")
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(reply, into)
+}
+
+func (a API) exchange(ctx context.Context, method, path, body string) ([]byte, error) {
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true, TLSClientConfig: a.TLS,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return a.Host.Dial(ctx, "tcp", a.Addr) },
@@ -84,16 +100,19 @@ func (a API) Call(ctx context.Context, method, path, body string) error {
 	}
 	req, err := http.NewRequestWithContext(ctx, method, scheme+a.Addr+path, strings.NewReader(body))
 	if err != nil {
-		return err
+		return nil, err
+	}
+	if a.Token != "" {
+		req.Header.Set("Authorization", "Bearer "+a.Token)
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
 	reply, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
 	if err == nil && resp.StatusCode >= 300 {
 		err = fmt.Errorf("%s %s: %s: %s", method, req.URL, resp.Status, bytes.TrimSpace(reply))
 	}
-	return err
+	return reply, err
 }

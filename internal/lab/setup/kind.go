@@ -24,7 +24,7 @@ type Kind struct {
 	Caveats    []string // for the report
 
 	Hosts    int              // with a disk
-	Standbys int              // how many of Hosts run a live replica
+	Standbys int              // how many of Hosts, or the spare, run a live replica
 	Diskless int              // further hosts that can attach the first one's volume
 	Volume   place.VolumeKind // overrides the study's `volume` if set
 	Bucket   bool             // always deployed with a bucket and a spare host, by NewArchiving
@@ -89,8 +89,8 @@ func (k Kind) Members(archive bool) []Member {
 // Supports reports whether the fault may be injected into the setup.
 func (k Kind) Supports(f Fault) bool { return k.Faults == nil || slices.Contains(k.Faults, f) }
 
-// FailsOverThroughBucket reports whether the spare host takes over when the primary cannot reach the bucket.
-func (k Kind) FailsOverThroughBucket() bool { return k.Bucket && k.Standbys == 0 && k.Heals > 0 }
+// FailsOverThroughBucket reports whether the bucket decides a failover, so that it needs a primary that cannot reach the bucket.
+func (k Kind) FailsOverThroughBucket() bool { return k.Bucket && k.Heals > 0 }
 
 // Reads reports whether Survivors performs the scan.
 func (k Kind) Reads(s Scan) bool { return k.Scans == nil || slices.Contains(k.Scans, s) }

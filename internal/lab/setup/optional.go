@@ -129,7 +129,7 @@ type Administered interface {
 	UndoDBA(ctx context.Context, action string) error
 }
 
-// Tunable is a setup that follows the study's interval_ms and size_mb.
+// Tunable is a setup that follows the study's interval_ms, size_mb and bucket_ms.
 type Tunable interface {
 	// Tune applies to the next Prepare.
 	Tune(Tuning)
@@ -137,8 +137,9 @@ type Tunable interface {
 
 // Tuning holds the settings of a Tunable setup.
 type Tuning struct {
-	Interval time.Duration // between uploads
-	SizeMB   int           // of data beside the ledger
+	Interval    time.Duration // between uploads
+	SizeMB      int           // of data beside the ledger
+	BucketDelay time.Duration // added to each round trip to the bucket
 }
 
 // ReadableStandby is a setup whose standby serves reads.

@@ -88,6 +88,9 @@ type Endpoint struct {
 	// Host is set for an embedded database. The driver then runs there, not on the client
 	// host, and reports to the collector over TCP. Values must be comparable.
 	Host place.Host
+	// Application, if set, is the socket of a `holdfast lab-driver serve` that the setup has started on Host.
+	// Drivers run in that process, and the setup may end them.
+	Application string
 	// Proxied says that one address leads to whichever server is the primary.
 	Proxied bool
 	// Direct, if set, bypasses a proxy on the client host, for a driver beside the primary.

@@ -85,7 +85,7 @@ func (d drill) NeedsDatabase() bool { return true }
 func (d drill) Keys() []string {
 	keys := []string{"seconds", "after", "writers", "rate", "payload"}
 	if d.archive {
-		return slices.Concat(keys, []string{"archive_timeout", "interval_ms", "size_mb"}, d.keys)
+		return slices.Concat(keys, []string{"archive_timeout", "interval_ms", "size_mb", "bucket_ms"}, d.keys)
 	}
 	return slices.Concat(keys, []string{"repeat_in_load", "reads"}, d.keys)
 }

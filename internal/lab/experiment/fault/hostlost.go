@@ -14,7 +14,7 @@ import (
 func hostLost() drill {
 	return drill{
 		name: "host-lost", about: "cut the primary's power and wipe its disk",
-		keys: []string{"interval_ms", "size_mb"}, requires: []place.Capability{place.CanWipe},
+		keys: []string{"interval_ms", "size_mb", "bucket_ms"}, requires: []place.Capability{place.CanWipe},
 		groups: singleGroup, faultSeconds: func(experiment.Params) float64 { return 3 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostLost }, power: true, silent: true,
 		inject: injectHostLost,

@@ -30,6 +30,9 @@ func partition() drill {
 			if p["target"] == targetStandby {
 				return setup.StandbyPartition
 			}
+			if p["target"] == targetBucket {
+				return setup.BucketPartition
+			}
 			if p["promote"] == true {
 				return setup.PartitionTakeover
 			}
@@ -46,14 +49,24 @@ func partition() drill {
 	}
 }
 
-// targetStandby isolates one standby instead of the primary.
-const targetStandby = "standby"
+const (
+	// targetStandby isolates one standby instead of the primary.
+	targetStandby = "standby"
+	// targetBucket cuts the primary off from the bucket alone.
+	targetBucket = "bucket"
+)
 
 func partitionGroups(spec config.Experiment, on setup.Kind) []experiment.Params {
 	var gs []experiment.Params
 	for _, target := range spec.Targets {
 		if target == targetStandby {
 			if on.Standbys > 1 { // isolating the only standby would isolate the primary too
+				gs = append(gs, experiment.Params{"hold_s": spec.Hold, "target": target, "drivers": 1})
+			}
+			continue
+		}
+		if target == targetBucket {
+			if on.FailsOverThroughBucket() {
 				gs = append(gs, experiment.Params{"hold_s": spec.Hold, "target": target, "drivers": 1})
 			}
 			continue
@@ -107,10 +120,15 @@ func injectPartition(ctx context.Context, t *trial) (recoveryStep, error) {
 
 // partitionPeers returns the hosts that a partition cuts the primary off from.
 func (t *trial) partitionPeers() ([]place.Host, error) {
-	if t.env.Kind.FailsOverThroughBucket() { // the client host stays reachable: the embedded driver reports to it
+	onlyBucket := t.env.Params["target"] == targetBucket
+	needsBucketCut := t.env.Kind.FailsOverThroughBucket() && t.env.Params["promote"] == true
+	if onlyBucket || needsBucketCut { // the client host stays reachable: the embedded driver reports to it
 		a, err := experiment.As[setup.Archiving](t.env)
 		if err != nil {
 			return nil, err
+		}
+		if onlyBucket {
+			return []place.Host{a.ArchiveEnv().Bucket}, nil
 		}
 		return []place.Host{a.ArchiveEnv().Bucket, a.ArchiveEnv().Spare}, nil
 	}

@@ -15,7 +15,7 @@ import (
 func powerOff() drill {
 	return drill{
 		name: "power-off", about: "cut the primary's power",
-		keys:   []string{"lag_ms", "interval_ms", "size_mb"},
+		keys:   []string{"lag_ms", "interval_ms", "size_mb", "bucket_ms"},
 		groups: lagGroups, faultSeconds: func(p experiment.Params) float64 { return float64(p["lag_ms"].(int)) / 1000 },
 		fault: func(experiment.Params) setup.Fault { return setup.HostPower }, power: true, silent: true,
 		inject: func(ctx context.Context, t *trial) (recoveryStep, error) { return t.powerOffPrimary(ctx, nil) },

@@ -25,7 +25,9 @@ type Commit struct{ experiment.Experiment }
 
 func (Commit) About() string { return "measure commit latency and throughput (Postgres: with pgbench)" }
 
-func (c Commit) Keys() []string { return append(c.Experiment.Keys(), "interval_ms", "size_mb") }
+func (c Commit) Keys() []string {
+	return append(c.Experiment.Keys(), "interval_ms", "size_mb", "bucket_ms")
+}
 
 func (c Commit) Groups(spec config.Experiment, on setup.Kind) (groups []experiment.Params) {
 	if on.Engine == setup.Postgres {

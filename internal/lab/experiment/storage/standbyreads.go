@@ -25,7 +25,9 @@ func (standbyReads) About() string {
 	return "measure how stale a SQLite standby's reads are, and how many meet a lock"
 }
 func (standbyReads) NeedsDatabase() bool { return true }
-func (standbyReads) Keys() []string      { return []string{"seconds", "rate", "interval_ms", "size_mb"} }
+func (standbyReads) Keys() []string {
+	return []string{"seconds", "rate", "interval_ms", "size_mb", "bucket_ms"}
+}
 
 func (standbyReads) Requires(config.Experiment, experiment.Params) []place.Capability { return nil }
 

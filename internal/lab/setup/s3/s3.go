@@ -12,6 +12,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
@@ -45,6 +46,8 @@ type Server struct {
 	AccessKey, SecretKey string
 	Version              string
 	caPEM                []byte
+	roundTrip            atomic.Int64 // see Delay
+	relaying             bool
 }
 
 func (s *Server) file(name string) string {
@@ -52,7 +55,12 @@ func (s *Server) file(name string) string {
 }
 
 // Endpoint is the server's URL.
-func (s *Server) Endpoint() string { return "https://" + net.JoinHostPort(s.host.Addr(), port) }
+func (s *Server) Endpoint() string {
+	if s.roundTrip.Load() > 0 {
+		return "https://" + net.JoinHostPort(s.host.Addr(), delayedPort)
+	}
+	return "https://" + net.JoinHostPort(s.host.Addr(), port)
+}
 
 // NamedEndpoint uses the host's name, for clients that cannot verify an IP address.
 func (s *Server) NamedEndpoint() string { return "https://" + net.JoinHostPort(s.host.Name(), port) }

@@ -15,15 +15,18 @@ import (
 // standIn is the application of `holdfast sqlite run`. It only shows when holdfast starts it.
 const standIn = `: > "$LAB_SERVING"; exec sleep 100000`
 
-const listenPort = "7481"
+const (
+	listenPort = "7481"
+	asyncFlag  = "--async"
+)
 
 func automaticKind() setup.Kind {
-	return runKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run --async` on two hosts, which fail over by themselves", func() setup.System { return newAutomatic() })
+	return runKind("holdfast-sqlite-auto", "sqlite-full with `holdfast sqlite run --async` on two hosts, which fail over by themselves", func() setup.System { return newAsynchronous() })
 }
 
 func runKind(name, about string, system func() setup.System) setup.Kind {
 	k := replicatedKind(name, about, 250*time.Millisecond, system)
-	// The lab's writer does not run under --exec, so a bucket outage would not stop it as it stops an application.
+	// Unless the writer runs under --exec, a bucket outage would not stop it as it stops an application.
 	k.Faults, k.Heals = []setup.Fault{setup.HostPower, setup.HostLost, setup.SiteLost}, 8*time.Second
 	return k
 }
@@ -31,7 +34,9 @@ func runKind(name, about string, system func() setup.System) setup.Kind {
 // runTool runs the same command in both roles.
 type runTool struct {
 	holdfast
-	token string // of --listen
+	token       string // of --listen
+	application string // the command of --exec, which creates $LAB_SERVING
+	flags       []string
 }
 
 func servingFile(n *node) string   { return path.Join(n.Host.RunDir(), "sqlite-serving") }
@@ -45,8 +50,9 @@ func (t runTool) replicate(ctx context.Context, n *node) error {
 	if err := n.Host.Put(ctx, tokenFile, []byte(t.token), 0o600); err != nil {
 		return err
 	}
-	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", standIn, "--async",
+	cmd := t.command(n, "run", n.Path, t.r.url(), "--interval", t.r.tuning.Interval.String(), "--exec", t.application,
 		"--listen", listenAddress(n), "--token-file", tokenFile)
+	cmd.Args = append(cmd.Args, t.flags...)
 	cmd.Env = append(cmd.Env, "LAB_SERVING="+servingFile(n))
 	return n.start(ctx, cmd)
 }
@@ -71,10 +77,14 @@ type automatic struct {
 	token string
 }
 
-func newAutomatic() automatic {
+func newAutomatic(application string, flags ...string) automatic {
 	token := rand.Text()
-	return automatic{withStandby{newReplicated(func(r *replicated) tool { return runTool{holdfast{r}, token} }, true)}, token}
+	newTool := func(r *replicated) tool { return runTool{holdfast{r}, token, application, flags} }
+	return automatic{withStandby{newReplicated(newTool, true)}, token}
 }
+
+// newAsynchronous returns the setup for a writer that the lab starts, and whose commits so wait for no standby.
+func newAsynchronous() automatic { return newAutomatic(standIn, asyncFlag) }
 
 func (a automatic) awaitApplication(ctx context.Context, n *node) error {
 	ctx, cancel := a.within(ctx)

@@ -29,6 +29,8 @@ func Kinds() []setup.Kind {
 			func() setup.System { return withStandby{newReplicated(newHoldfast, true)} }),
 		automaticKind(),
 		syncKind(),
+		gatedKind("holdfast-sqlite-standby", "sqlite-full as the application of `holdfast sqlite run`; each commit waits for the standby", sqlitedriver.Full),
+		gatedKind("holdfast-sqlite-standby-normal", "holdfast-sqlite-standby with synchronous=NORMAL", sqlitedriver.Normal),
 	}
 }
 

@@ -80,7 +80,7 @@ func (r *replicated) Tune(t setup.Tuning)      { r.tuning = t }
 func (r *replicated) Primary() place.Host      { return r.primary.Host }
 func (r *replicated) Endpoint() setup.Endpoint { return r.primary.Endpoint() }
 
-// Standbys is empty: a follower talks only to the bucket.
+// Standbys is empty: no commit waits for a follower.
 func (*replicated) Standbys() []place.Host { return nil }
 
 // Promise has no bound, because the interval limits when an upload starts but not when it ends.
@@ -128,6 +128,9 @@ func (r *replicated) Prepare(ctx context.Context, table string) (err error) {
 	if err := r.Stop(ctx); err != nil {
 		return err
 	}
+	if err := r.s3.Delay(ctx, r.tuning.BucketDelay); err != nil {
+		return err
+	}
 	r.generation++
 	r.primary.SizeMB = r.tuning.SizeMB
 	if err := r.primary.Prepare(ctx, table); err != nil {
@@ -161,17 +164,22 @@ func (r *replicated) startStandby(ctx context.Context) error {
 	if err := r.tool.follow(ctx, r.spare); err != nil {
 		return err
 	}
+	err := r.awaitStandby(ctx)
+	r.standbyReady = time.Since(began)
+	r.env.Trace("waited %s for the standby", r.standbyReady.Round(time.Millisecond))
+	return err
+}
+
+// awaitStandby returns when the standby's file has every commit so far.
+func (r *replicated) awaitStandby(ctx context.Context) error {
 	want, err := r.mark(ctx)
 	if err != nil {
 		return err
 	}
-	err = r.await(ctx, "the standby has caught up", func(ctx context.Context) (bool, error) {
+	return r.await(ctx, "the standby has caught up", func(ctx context.Context) (bool, error) {
 		have, err := r.spare.do(ctx, sqlitedriver.OpMarker)
 		return have.Value >= want, err
 	})
-	r.standbyReady = time.Since(began)
-	r.env.Trace("waited %s for the standby", r.standbyReady.Round(time.Millisecond))
-	return err
 }
 
 // mark commits a new marker on the primary. Litestream may hold the write lock during a snapshot.

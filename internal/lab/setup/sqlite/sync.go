@@ -10,16 +10,16 @@ import (
 )
 
 func syncKind() setup.Kind {
-	k := runKind("holdfast-sqlite-sync", "holdfast-sqlite-auto with POST /sync after each commit", func() setup.System { return synced{lossless{newAutomatic()}} })
+	k := runKind("holdfast-sqlite-sync", "holdfast-sqlite-auto with POST /sync after each commit", func() setup.System { return synced{lossless{newAsynchronous()}} })
 	k.Faults = append(k.Faults, setup.PartitionTakeover)
 	return k
 }
 
-// Controls returns the negative control of holdfast-sqlite-sync.
+// Controls returns the negative controls of holdfast-sqlite-sync and holdfast-sqlite-standby.
 func Controls() []setup.Kind {
-	k := runKind("holdfast-sqlite-nosync", "negative control: holdfast-sqlite-sync without the sync", func() setup.System { return lossless{newAutomatic()} })
+	k := runKind("holdfast-sqlite-nosync", "negative control: holdfast-sqlite-sync without the sync", func() setup.System { return lossless{newAsynchronous()} })
 	k.Faults, k.Control = syncKind().Faults, true
-	return []setup.Kind{k}
+	return []setup.Kind{k, ungatedKind()}
 }
 
 // lossless promises to lose nothing, which only a writer that syncs can rely on.
