@@ -1,11 +1,11 @@
 package sqlite
 
 import (
-	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -67,16 +67,20 @@ type commit struct {
 	at    int64
 	pid   int
 	value string
+	host  string // empty unless a fleet has made it
 }
 
 func (g *group) commits() (all []commit) {
 	text, err := os.ReadFile(g.log)
 	g.check(err)
 	for line := range strings.Lines(string(text)) {
-		var c commit
-		if _, err := fmt.Sscan(line, &c.at, &c.pid, &c.value); err == nil {
-			all = append(all, c)
+		fields := append(strings.Fields(line), "")
+		if !strings.HasSuffix(line, "\n") || len(fields) < 4 { // it is being written
+			continue
 		}
+		at, _ := strconv.ParseInt(fields[0], 10, 64)
+		pid, _ := strconv.Atoi(fields[1])
+		all = append(all, commit{at: at, pid: pid, value: fields[2], host: fields[3]})
 	}
 	return all
 }

@@ -103,9 +103,27 @@ var events = map[string]func(f *fleet, h *host) (undo func()){
 		f.check(os.Rename(h.db+".tmp", h.db))
 		return nothing
 	},
-	"partition": func(_ *fleet, h *host) func() {
-		h.filter(func(*http.Request) bool { return h.swallow() })
-		return h.reconnect
+	"partition": func(f *fleet, h *host) func() { // a wire cannot tell the standbys apart, so all lose their link
+		h.silenceBucket()
+		repair := f.cutLinks()
+		return func() { repair(); h.reconnect() }
+	},
+	"bucket cut": func(_ *fleet, h *host) func() { h.silenceBucket(); return h.reconnect },
+	"link cut":   func(f *fleet, _ *host) func() { return f.cutLinks() },
+	"flapping link": func(f *fleet, _ *host) func() { // the silences lie around the time after which a standby is given up
+		for silence := 100 * time.Millisecond; silence < time.Second; silence += 200 * time.Millisecond {
+			repair := f.cutLinks()
+			time.Sleep(silence)
+			repair()
+			time.Sleep(silence)
+		}
+		return nothing
+	},
+	"dropped link": func(f *fleet, _ *host) func() { f.primary(nil).wire.dropConnections(); return nothing },
+	"slow link": func(f *fleet, _ *host) func() {
+		w := f.primary(nil).wire
+		w.delay.Store(int64(50 * time.Millisecond))
+		return func() { w.delay.Store(0) }
 	},
 	"bucket outage": func(f *fleet, _ *host) func() { f.outage(8*time.Second, nothing); return nothing },
 	"bucket stall":  func(f *fleet, _ *host) func() { f.store.Stall(7 * time.Second); return nothing },
@@ -119,13 +137,11 @@ var events = map[string]func(f *fleet, h *host) (undo func()){
 	},
 }
 
-// eventFates says what an event may do to the commits of its time. The other events may lose none.
+// eventFates says what an event may do to the commits of its time that pass no gate. The other events may lose none.
 var eventFates = map[string]fate{
 	"power cut":           inKeptFile,
 	"full disk":           inKeptFile,
 	"partition":           inKeptFile,
-	"bucket outage":       inKeptFile,
-	"slow bucket":         inKeptFile,
 	"rm of the state":     inKeptFile,
 	"rm of the file":      destroyed,
 	"rm of the journals":  destroyed,

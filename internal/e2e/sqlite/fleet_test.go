@@ -29,10 +29,17 @@ type fleet struct {
 	token     string
 	flags     []string
 	program   string // of a release, for the hosts that are added from now on
+
+	self, workload string // the application's program, and its first arguments
+	jobs           string // the directory of runLoad's jobs
+	env            []string
+	user           *syscall.Credential
 }
 
 func (s *site) fleet(files ...string) *fleet {
-	f := &fleet{group: s.group(0), files: files, token: filepath.Join(s.TempDir(), "token")}
+	self, err := os.Executable()
+	s.check(err)
+	f := &fleet{group: s.group(0), files: files, token: filepath.Join(s.TempDir(), "token"), self: self, workload: "serve"}
 	s.check(os.WriteFile(f.token, []byte(rand.Text()), 0o600))
 	return f
 }
@@ -40,8 +47,8 @@ func (s *site) fleet(files ...string) *fleet {
 // add prepares a host, but does not start it. Its db is the first file.
 func (f *fleet) add() *host {
 	h := f.host().wired()
-	h.program = f.program
-	h.env = append(h.env, "COMMIT_LOG="+f.log, "COMMIT_HOST="+h.address)
+	h.program, h.user = f.program, f.user
+	h.env = slices.Concat(h.env, f.env, []string{"COMMIT_LOG=" + f.log, "COMMIT_HOST=" + h.address})
 	disk := filepath.Dir(h.db)
 	if f.diskMB > 0 {
 		if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, fmt.Sprintf("size=%dm", f.diskMB)); err != nil {
@@ -51,6 +58,9 @@ func (f *fleet) add() *host {
 	}
 	h.db = filepath.Join(disk, "storage", f.files[0])
 	f.check(os.Mkdir(filepath.Dir(h.db), 0o700))
+	if f.user != nil {
+		f.giveAway(filepath.Dir(disk))
+	}
 	f.hosts = append(f.hosts, h)
 	return h
 }
@@ -69,9 +79,7 @@ func (h *host) beside(name string) *host {
 }
 
 func (f *fleet) application(h *host) string {
-	self, err := os.Executable()
-	f.check(err)
-	command := fmt.Sprintf("'%s' serve", self)
+	command := fmt.Sprintf("'%s' %s", f.self, f.workload)
 	for _, name := range f.files {
 		command += " '" + h.beside(name).db + "'"
 	}

@@ -21,6 +21,7 @@ const (
 	cronJob        = "cron"    // opens a new connection for each commit
 	busyConsole    = "console" // keeps its connection, and reconnects after several errors
 	idleConnection = "idle"    // runs no query until it is told to end, and then commits once
+	execJob        = "exec"    // a cron job that runs through `holdfast sqlite exec`
 	ownApplication = "application"
 )
 
@@ -33,7 +34,7 @@ const (
 // attempt is one line of the ledger: a commit that SQLite has acknowledged or refused.
 type attempt struct {
 	At    time.Time // of SQLite's answer
-	Host  string    // empty for the application, whose log does not name it
+	Host  string
 	Kind  string
 	File  string
 	Value string
@@ -41,6 +42,9 @@ type attempt struct {
 }
 
 func (a attempt) acknowledged() bool { return a.Error == "" }
+
+// gated reports whether the commit waits for a standby.
+func (a attempt) gated() bool { return a.Kind == ownApplication || a.Kind == execJob }
 
 // metSeal excludes the extended error codes, such as that for a file that has been renamed.
 func (a attempt) metSeal() bool { return strings.HasSuffix(a.Error, readonlyError+" (8)") }
@@ -131,9 +135,7 @@ type foreignWriter struct {
 
 func (f *fleet) startForeignWriter(h *host, kind, ledger string) foreignWriter {
 	f.Helper()
-	self, err := os.Executable()
-	f.check(err)
-	cmd := exec.CommandContext(f.Context(), self, "foreign", kind, h.address, ledger)
+	cmd := exec.CommandContext(f.Context(), f.self, "foreign", kind, h.address, ledger)
 	for _, name := range f.files {
 		cmd.Args = append(cmd.Args, h.beside(name).db)
 	}

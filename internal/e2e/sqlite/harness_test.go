@@ -41,6 +41,10 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 2 && os.Args[1] == "serve" {
 		serve(os.Args[2:])
 	}
+	if len(os.Args) > 3 && os.Args[1] == "load" {
+		fmt.Fprintln(os.Stderr, "load:", runLoad(os.Args[2], os.Args[3:]))
+		os.Exit(1)
+	}
 	if len(os.Args) > 5 && os.Args[1] == "foreign" {
 		err := runForeignWriter(os.Args[2], os.Args[3], os.Args[4], os.Args[5:])
 		if err != nil {
@@ -80,11 +84,7 @@ func serve(paths []string) {
 			_, failed := db.ExecContext(context.Background(), schema+"INSERT INTO t (value) VALUES (?)", value)
 			err = errors.Join(err, failed, db.Close())
 		}
-		if err == nil {
-			fmt.Fprintln(times, time.Now().UnixNano(), os.Getpid(), value)
-		} else {
-			fmt.Fprintln(os.Stderr, "failed commit:", err)
-		}
+		logCommit(times, value, err)
 		time.Sleep(100 * time.Millisecond)
 	}
 	os.Exit(1)
@@ -152,7 +152,8 @@ type host struct {
 	exited chan struct{}
 	log    string
 
-	unprivileged bool // holdfast may not raise a priority, as in a container
+	unprivileged bool                // holdfast may not raise a priority, as in a container
+	user         *syscall.Credential // nil for that of the test
 }
 
 func (s *site) host() *host {
@@ -204,7 +205,7 @@ func (h *host) command(ctx context.Context, args ...string) *exec.Cmd {
 	if h.unprivileged && os.Geteuid() == 0 {
 		cmd = exec.CommandContext(ctx, "setpriv", append([]string{"--bounding-set=-sys_nice", "--inh-caps=-sys_nice"}, cmd.Args...)...)
 	}
-	cmd.Env, cmd.SysProcAttr = h.env, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Env, cmd.SysProcAttr = h.env, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: h.user}
 	return cmd
 }
 

@@ -401,7 +401,8 @@ func TestFailoverWithoutLossIsTold(t *testing.T) {
 	f := onDirectory(t).fleet("app.db")
 	r := f.notifying("")
 	f.start(2)[0].kill()
-	if r.hears("event primary_changed"); r.mentions("may be missing") {
+	r.hears("event primary_changed")
+	if r.mentions("may be missing") {
 		t.Errorf("the message doubts the application's commits: %s", r.texts)
 	}
 }

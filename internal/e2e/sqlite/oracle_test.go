@@ -25,13 +25,15 @@ type allowance struct {
 	fate        fate
 	host, file  string // empty for all
 	from, until time.Time
+	gatedFrom   time.Time // when a user destroyed the file; nothing else excuses a gated commit
 }
 
 func (w allowance) covers(a attempt) bool {
-	onHost := w.host == "" || a.Host == "" || w.host == a.Host
+	onHost := w.host == "" || w.host == a.Host
 	inFile := w.file == "" || w.file == a.File
 	inPeriod := !a.At.Before(w.from) && !a.At.After(w.until)
-	return onHost && inFile && inPeriod
+	afterDestruction := w.fate == destroyed && a.At.After(w.gatedFrom)
+	return onHost && inFile && inPeriod && (afterDestruction || !a.gated())
 }
 
 // history is a fleet with foreign writers on every host, and a ledger of their commits.
@@ -43,6 +45,7 @@ type history struct {
 	inodes     map[string]os.FileInfo             // by path
 	allowances []allowance
 	excused    map[attempt]fate // the commits that an audit has missed in the database
+	control    *control         // may be nil
 }
 
 // withForeignWriters starts the writers on the fleet's running hosts.
@@ -75,6 +78,9 @@ func (y *history) restartWriters(h *host) {
 	for _, kind := range []string{cronJob, busyConsole, idleConnection} {
 		y.writers[h][kind] = y.startForeignWriter(h, kind, y.ledger)
 	}
+	if h.program == "" { // a release has no exec
+		y.writers[h][execJob] = y.startExecJob(h, y.ledger)
+	}
 }
 
 // useIdleConnection has the host's idle connection commit, and opens another.
@@ -96,6 +102,9 @@ func (y *history) awaitWriters() {
 			})
 		}
 	}
+	y.await("a commit through exec", func() bool {
+		return primary.program != "" || slices.ContainsFunc(y.foreignAttempts(began), func(a attempt) bool { return a.gated() && a.acknowledged() })
+	})
 }
 
 func (y *history) foreignAttempts(since time.Time) (all []attempt) {
@@ -121,7 +130,7 @@ func (y *history) attempts() []attempt {
 	all := y.foreignAttempts(time.Time{})
 	for _, c := range y.commits() {
 		for _, name := range y.files {
-			all = append(all, attempt{At: time.Unix(0, c.at), Kind: ownApplication, File: name, Value: c.value})
+			all = append(all, attempt{At: time.Unix(0, c.at), Host: c.host, Kind: ownApplication, File: name, Value: c.value})
 		}
 	}
 	return all
@@ -207,6 +216,9 @@ func (y *history) audit() {
 	attempts := y.attempts()
 	y.requireNoLoss(y.losses(attempts, y.primary(nil)))
 	y.allowances = nil
+	if y.control != nil {
+		y.control.requireNoBetter(y.excused)
+	}
 }
 
 func (f *fleet) statFiles() map[string]os.FileInfo {

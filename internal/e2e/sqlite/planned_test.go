@@ -238,7 +238,7 @@ func (m *manualHosts) events() map[string]func(*history, []*host) {
 		},
 		"failover": func(y *history, hosts []*host) {
 			from := time.Now()
-			y.replicated()
+			hosts[1].isSynchronous()
 			hosts[0].kill()
 			hosts[1].run(0, "", "promote", y.path(hosts[1]))
 			y.downtime()

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -67,41 +67,59 @@ func TestPlannedHandoverAndBack(t *testing.T) {
 	a.answers("/primary", 200, "")
 }
 
-// The old primary comes back after a crash, a network partition, or a freeze
-// during which its Litestream keeps running. Another program has committed to its file meanwhile.
+// The old primary comes back after a freeze during which its Litestream keeps running, a crash, or a network partition.
+// With --async, it has commits of its own by then. Otherwise, its application cannot commit without the standby.
 func TestCaseLitestream224OldPrimaryReturns(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	s, rounds := onS3(t, s3test.Start), testenv.Rounds(1, 20)
-	old, next := s.pair()
-	for round := range rounds {
+	t.Run("synchronous", func(t *testing.T) { oldPrimaryReturns(onS3(t, s3test.Start), false) })
+	t.Run("asynchronous", func(t *testing.T) { oldPrimaryReturns(onS3(t, s3test.Start), true) })
+}
+
+func oldPrimaryReturns(s *site, async bool) {
+	mode := fmt.Sprint("--async=", async)
+	old, next := s.host().wired(), s.host().wired()
+	old.replicate(old.writer(), mode).healthy()
+	next.follow(next.writer(), mode).healthy()
+	for round := range testenv.Rounds(3, 20) {
 		safe := old.writes()
-		next.isSynchronous()
 		next.receives(safe)
+		if !async {
+			next.isSynchronous()
+		}
 		var comeBack func()
 		switch round % 3 {
 		case 0:
-			s.check(old.cmd.Process.Signal(syscall.SIGSTOP))
-			comeBack = func() { s.check(old.cmd.Process.Signal(syscall.SIGCONT)) }
+			old.wire.cut()
+			comeBack = failures["frozen holdfast"](old)
 		case 1:
 			old.kill()
-			comeBack = func() { old.replicate(old.writer()) }
+			comeBack = func() { old.replicate(old.writer(), mode) }
 		case 2:
 			comeBack = old.isolate()
 		}
-		if p := next.promote(); !p.Lossless || !p.Synchronous || p.MaxLoss != 0 || p.Epoch != uint64(round+2) {
-			t.Fatalf("round %d: %+v", round, p)
+		var p sqlite.Promotion
+		if async {
+			p = next.promoteWithLoss(next.db)
+			old.insert("diverged")
+		} else {
+			p = next.promote()
 		}
-		old.insert("diverged")
+		if p.Lossless == async || p.Synchronous == async || (p.MaxLoss > 0) != async {
+			s.Fatalf("round %d: %+v", round, p)
+		}
 		fresh, third := next.writes(), s.host().wired()
-		third.follow(third.writer()).receives(fresh)
+		third.follow(third.writer(), mode).receives(fresh)
 		comeBack()
 		old.exits(4, "superseded")
-		old.refusesWrites().receives("diverged")
-		old.hasAllOf(old)
-		next.hasAllOf(old)
+		old.refusesWrites().hasAllOf(old)
+		if async {
+			old.receives("diverged")
+		} else {
+			next.hasAllOf(old)
+		}
 		got := s.restored().rows()
 		if !strings.HasPrefix(next.rows(), got) || !strings.Contains(got, safe+" ") || !strings.Contains(got, fresh+" ") || strings.Contains(got, "diverged") {
-			t.Fatalf("round %d: restored %q, the primary has %q", round, got, next.rows())
+			s.Fatalf("round %d: restored %q, the primary has %q", round, got, next.rows())
 		}
 		old, next = next, third.healthy()
 	}

@@ -24,7 +24,8 @@ func eachSeed(t *testing.T, n uint64, test func(t *testing.T, seed uint64)) {
 
 // TestHistories draws events. No two applications may write, no host may need a person, what a
 // standby has received must stay, and whenever status says ready, a standby must take over.
-// A commit of any process must be in the database, or in a kept file after a fault.
+// A commit of the application or of exec must be in the database, unless a user had destroyed its file and plain
+// Litestream loses it too. A commit of any other process may also be in a kept file after a fault.
 func TestHistories(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		random, names := rand.New(rand.NewPCG(seed, 45)), slices.Sorted(maps.Keys(events))
@@ -32,7 +33,7 @@ func TestHistories(t *testing.T) {
 		f.store.Change(func(b *s3test.Behaviour) { b.Draw(random) })
 		f.diskMB, f.withToken = 64, seed/2%2 == 1
 		f.startLarge(2+random.IntN(2), min(int(seed%3), 1)*2) // large enough for a base, or not
-		y := f.withForeignWriters()
+		y := f.withForeignWriters().withControl()
 		for _, i := range random.Perm(len(names))[:6] {
 			y.suffer(names[i], random.IntN(2) == 0, time.Duration(random.IntN(6000))*time.Millisecond)
 			y.useIdleConnection(f.hosts[random.IntN(len(f.hosts))])
@@ -92,6 +93,11 @@ func (y *history) suffer(event string, onPrimary bool, delay time.Duration) {
 	if !onPrimary {
 		victim = hosts[1]
 	}
+	undoControl := nothing
+	if onPrimary && y.control != nil {
+		undoControl = y.control.suffer(event)
+	}
+	struck := time.Now()
 	undo := events[event](y.fleet, victim)
 	time.Sleep(delay)
 	s := y.host().status()
@@ -106,9 +112,10 @@ func (y *history) suffer(event string, onPrimary bool, delay time.Duration) {
 	undo()
 	powerOn()
 	y.recovered(safe)
+	undoControl()
 
 	if eventFates[event] == destroyed {
-		y.allowDestruction(event, victim, from)
+		y.allowDestruction(event, victim, from, struck)
 	}
 	if eventFates[event] != inDatabase {
 		y.allowances = append(y.allowances, allowance{fate: inKeptFile, from: from, until: time.Now()})
@@ -121,14 +128,14 @@ func (y *history) suffer(event string, onPrimary bool, delay time.Duration) {
 }
 
 // allowDestruction excuses the victim's commits to what an event has destroyed. Its writers may
-// still have the destroyed file open, so they start again.
-func (y *history) allowDestruction(event string, victim *host, from time.Time) {
+// still have the destroyed file open, so they start again. The standby has each gated commit from before struck.
+func (y *history) allowDestruction(event string, victim *host, from, struck time.Time) {
 	y.restartWriters(victim)
-	lost := allowance{fate: destroyed, host: victim.address, file: y.files[0], from: from, until: time.Now()}
+	lost := allowance{fate: destroyed, host: victim.address, file: y.files[0], from: from, gatedFrom: struck, until: time.Now()}
 	if event == "rm of the directory" {
 		lost.file = ""
 		for a := range y.excused { // the directory also had the host's kept files
-			if a.Host == "" || a.Host == victim.address {
+			if a.Host == victim.address {
 				y.excused[a] = destroyed
 			}
 		}

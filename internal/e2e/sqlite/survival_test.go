@@ -47,8 +47,11 @@ func (h *host) awaitEndOf(pid int) {
 func TestEveryDescendantEnds(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, end := range map[string]func(h *host){
-		"holdfast is killed":  func(h *host) { h.kill() },
-		"its guard is killed": func(h *host) { h.check(syscall.Kill(h.guardPID(), syscall.SIGKILL)); h.exits(2, "guard process") },
+		"holdfast is killed": func(h *host) { h.kill() },
+		"its guard is killed": func(h *host) {
+			h.check(syscall.Kill(h.guardPID(), syscall.SIGKILL))
+			h.logged("guard process was killed")
+		},
 		"holdfast is stopped": func(h *host) { h.stop() },
 		"holdfast is frozen": func(h *host) {
 			h.check(h.cmd.Process.Signal(syscall.SIGSTOP))

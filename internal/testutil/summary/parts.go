@@ -13,7 +13,8 @@ var dataGuards = []guard{
 	{"pooled switchover under load", in("e2e/proxy", "Proxy/switchover")},
 	{"pooled clients keep their backends", in("e2e/proxy", "Proxy/own_backends")},
 	{"pooled clients share no session state", in("e2e/proxy", "Proxy/pool/isolation Proxy/pool/equals_direct")},
-	{"SQLite failover", in("e2e/sqlite", "AutomaticFailover/partition SecondFailure DirectoryFailsOverTogether ForeignWritersLoseNothing")},
+	{"SQLite failover", in("e2e/sqlite", `AutomaticFailover/partition SecondFailure DirectoryFailsOverTogether ForeignWritersLoseNothing
+		KilledPrimaryLosesNothing/NORMAL/file ExecLosesNothing/power_cut`)},
 	{"simulator mutations", in("cluster/sim", "MutationSample")},
 }
 
@@ -81,6 +82,13 @@ var parts = map[string]part{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 PlannedHistories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
+		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
+			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecLosesNothing/handover`)},
+		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
+			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
+		{"who may take over", in("e2e/sqlite", `StandbyThatWasGivenUpNeedsConsent/killed SpareReplacesTheStandby PrimaryThatLostItsTailWaitsForTheStandby
+			PrimaryThatLostItsTailGoesOnWithConsent EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
+		{"the link", in("e2e/sqlite", "StrangerOnTheLink BlockedLinkIsNotReady DroppedConnectionsLoseNothing")},
 		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
 			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded
 			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
@@ -98,7 +106,7 @@ var parts = map[string]part{
 			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
 		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
-		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheSeal ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
+		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheSeal UpgradeToTheGate ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 	}},
 
