@@ -2,6 +2,7 @@ package setup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -80,13 +81,11 @@ func (a API) Call(ctx context.Context, method, path, body string) error {
 	return err
 }
 
-// GetJSON is Get, and decodes the reply.
+// GetJSON is Get, and decodes the reply. It does so also if the status is an error.
 func (a API) GetJSON(ctx context.Context, path string, into any) error {
 	reply, err := a.exchange(ctx, http.MethodGet, path, "")
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(reply, into)
+	decodeErr := json.Unmarshal(reply, into)
+	return cmp.Or(err, decodeErr)
 }
 
 func (a API) exchange(ctx context.Context, method, path, body string) ([]byte, error) {

@@ -99,6 +99,39 @@ func (a automatic) awaitApplication(ctx context.Context, n *node) error {
 	return nil
 }
 
+// hostHealth is a part of the reply of /health.
+type hostHealth struct {
+	Role        string                  `json:"role"`
+	Ready       bool                    `json:"failover_ready"`
+	Synchronous bool                    `json:"synchronous"`
+	Alarms      []struct{ Name string } `json:"alarms"`
+}
+
+func (a automatic) api(n *node) setup.API {
+	return setup.API{Host: n.Host, Addr: listenAddress(n), Token: a.token}
+}
+
+// leadAlone starts the primary after the loss of both hosts. It cannot prove that it has every commit, so the lab consents.
+func (a automatic) leadAlone(ctx context.Context) error {
+	a.spare.proc = nil
+	if err := a.tool.replicate(ctx, a.primary); err != nil {
+		return err
+	}
+	err := a.await(ctx, "the new host is the primary", func(ctx context.Context) (bool, error) {
+		var health hostHealth
+		err := a.api(a.primary).GetJSON(ctx, "/health", &health)
+		leads := health.Role == "primary"
+		if !leads && len(health.Alarms) > 0 { // it asks for a person
+			_, err = a.tool.promote(ctx, a.primary)
+		}
+		return leads, err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", setup.ErrNoStart, err)
+	}
+	return nil
+}
+
 func (a automatic) Recover(ctx context.Context) (setup.Recovery, error) {
 	a.primary.proc = nil
 	return a.TakeOver(ctx)

@@ -25,7 +25,7 @@ func gatedKind(name, about, synchronous string, flags ...string) setup.Kind {
 	k := runKind(name, about, func() setup.System { return newGated(synchronous, flags) })
 	k.Standbys, k.Heals = 1, 3*time.Second
 	k.Faults = []setup.Fault{
-		setup.HostPower, setup.HostLost, setup.StandbyPower, setup.AllPower, setup.BucketOutage,
+		setup.HostPower, setup.HostLost, setup.StandbyPower, setup.AllPower, setup.SiteLost, setup.BucketOutage,
 		setup.Partition, setup.PartitionTakeover, setup.BucketPartition, setup.Freeze, setup.FreezeTakeover,
 	}
 	return k
@@ -50,8 +50,15 @@ func newGated(synchronous string, flags []string) gated {
 	return gated{a, len(flags) > 0}
 }
 
-func (gated) Promise(setup.Fault) setup.Bound { return setup.Bound{Lose: result.LoseNothing} }
-func (g gated) Standbys() []place.Host        { return []place.Host{g.spare.Host} }
+// Promise has no bound for the loss of both hosts, because no commit waits for the bucket.
+func (gated) Promise(f setup.Fault) setup.Bound {
+	if f == setup.SiteLost {
+		return setup.Bound{Lose: result.LoseUnbounded}
+	}
+	return setup.Bound{Lose: result.LoseNothing}
+}
+
+func (g gated) Standbys() []place.Host { return []place.Host{g.spare.Host} }
 
 func (g gated) Endpoint() setup.Endpoint {
 	e := g.primary.Endpoint()
@@ -70,10 +77,7 @@ func (g gated) Prepare(ctx context.Context, table string) error {
 func (g gated) awaitReady(ctx context.Context) error {
 	return g.await(ctx, "commits wait for the standby", func(ctx context.Context) (bool, error) {
 		for _, n := range []*node{g.primary, g.spare} {
-			var health struct {
-				Ready       bool `json:"failover_ready"`
-				Synchronous bool `json:"synchronous"`
-			}
+			var health hostHealth
 			if err := g.api(n).GetJSON(ctx, "/health", &health); err != nil {
 				return false, err
 			}
@@ -84,10 +88,6 @@ func (g gated) awaitReady(ctx context.Context) error {
 		err := g.serves(ctx, g.primary)
 		return err == nil, err
 	})
-}
-
-func (g gated) api(n *node) setup.API {
-	return setup.API{Host: n.Host, Addr: listenAddress(n), Token: g.token}
 }
 
 // serves fails unless n is the primary and its application listens.
@@ -207,6 +207,26 @@ func (g gated) Return(ctx context.Context, h place.Host) (setup.Recovery, error)
 
 func (g gated) Rejoin(ctx context.Context) (setup.Recovery, error) {
 	return g.Return(ctx, g.spare.Host)
+}
+
+// Restore uses the standby's host, with an empty directory. If both hosts were lost, it also starts the application there.
+func (g gated) Restore(ctx context.Context) (time.Duration, error) {
+	if setup.Powered(g.primary.Host) {
+		return g.replicated.Restore(ctx)
+	}
+	g.spare.proc = nil
+	if err := setup.PowerOn(ctx, g.spare.Host); err != nil {
+		return 0, err
+	}
+	took, err := g.replicated.Restore(ctx)
+	if err != nil {
+		return took, err
+	}
+	if err := g.leadAlone(ctx); err != nil {
+		return took, err
+	}
+	_, err = g.awaitPrimary(ctx, g.primary)
+	return took, err
 }
 
 // SurvivorsOn implements setup.MemberReader.

@@ -42,7 +42,7 @@ func (s synced) Restore(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return took, err
 	}
-	if err := s.tool.replicate(ctx, s.primary); err != nil {
+	if err := s.leadAlone(ctx); err != nil {
 		return took, err
 	}
 	return took, s.awaitApplication(ctx, s.primary)
