@@ -107,8 +107,8 @@ func TestPrimaryAndStandbyNeedNoBucket(t *testing.T) {
 		}
 		route([]network{faults[0], faults[1], faults[3], faults[5], faults[7], noUploads}[seed%6], victims...)
 		time.Sleep(w.upTo(20 * time.Second))
-		cutLink(primary) // for less than a takeover needs
-		time.Sleep(w.upTo(550 * time.Millisecond))
+		cutLink(primary) // the link's lease must also cover the time since the last ping, and the retransmission
+		time.Sleep(w.upTo(failover.LinkLease(5*time.Second) - 2*failover.PingPeriod))
 		routePeers(healthy, primary)
 		if gap := w.longestGap(90 * time.Second); gap > time.Second && seed%6 != 5 {
 			t.Errorf("seed %d: no commit for %s", seed, gap)

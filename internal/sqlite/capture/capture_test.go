@@ -255,7 +255,7 @@ func (p *pair) failOver(name string, random *rand.Rand) string {
 		p.check(changes.Apply(dbfile.NewFile{File: file}))
 	}
 	standby := p.open(path + "?immutable=1&")
-	defer standby.Close()
+	defer func() { _ = standby.Close() }()
 	return standby.digest()
 }
 

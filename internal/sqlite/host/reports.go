@@ -38,9 +38,9 @@ func (n *Host) SendReports(ctx context.Context) {
 		h, r := n.CurrentHealth(), n.Identity()
 		r.Role, r.Position, r.Lag = h.Role, replica.Position{Epoch: h.Epoch, TXID: h.TXID}, h.Lag
 		if h.Role != replica.RolePrimary {
-			r.Blocker, r.Spare, r.Newcomer = h.FailoverReason, h.Spare, n.Newcomer.Load()
+			r.Blocker, r.Spare, r.Newcomer = h.FailoverReason, h.Spare, n.isNewcomer()
 		}
-		changed := r.Role != last.Role || r.Epoch != last.Epoch || (r.Blocker == "") != (last.Blocker == "")
+		changed := r.Role != last.Role || r.Epoch != last.Epoch || r.Newcomer != last.Newcomer || (r.Blocker == "") != (last.Blocker == "")
 		if due := h.Role != replica.RolePrimary && time.Since(sent) > n.Timing().Report-ReportPoll/2; n.Joined.Load() && (changed || due) {
 			send(ctx, r, n.Timing().Report+time.Second)
 		}

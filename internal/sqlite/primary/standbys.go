@@ -79,6 +79,9 @@ func (m *Monitor) watchHosts(ctx context.Context) {
 				nodes, listed = slices.DeleteFunc(all, func(node string) bool { return node == m.Epoch.Node }), time.Now()
 			}
 		}
+		if linked := m.p.describeLink().Standby.Node; linked != "" && !slices.Contains(nodes, linked) {
+			nodes = append(nodes, linked)
+		}
 		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
 			m.p.hosts.record(reports, time.Now())
 			standby, alone := m.p.hosts.judgeCompany(len(reports), m.timing.Report, time.Now())

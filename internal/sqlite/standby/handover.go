@@ -54,10 +54,11 @@ func (s *Standby) requireRight(ctx context.Context, succession failover.Successi
 			return err
 		}
 	}
+	mustAsk := !request.automatic && !request.AtStart && !request.AllowDataLoss // a person is there to be told
 	switch {
-	case right == failover.NoRight:
+	case right == failover.NoRight, right == failover.IsLone && mustAsk:
 		return errkind.Refuse("%s", s.ExplainLoss(succession))
-	case right == failover.Asynchronous && !fenced && !request.AllowDataLoss && !request.AtStart:
+	case right == failover.Asynchronous && !fenced && mustAsk:
 		return errkind.Refuse("nothing shows that the application on %s has stopped, and what it commits after a takeover is lost. Power that host off, and add --allow-data-loss", old.Host)
 	}
 	return nil

@@ -30,7 +30,7 @@ const (
 type State struct {
 	Log     string           // the ID of its commit log, if it has one
 	Heard   failover.Instant // the last message in that log's session, or the start of this process
-	Met     bool             // this process has received such a message
+	Met     bool             // a primary has answered this process
 	Named   bool             // the connected primary says that the bucket names this standby
 	Current bool             // as the current one
 	Spare   string           // why the primary does not need it
@@ -147,9 +147,11 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	from := bufio.NewReaderSize(conn, 64<<10)
 	w, err := greet(conn, from, h, time.Now().Add(greetingLimit))
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", fmt.Errorf("the primary does not answer on the link: %w", err)
+	}
+	r.update(func(s *State) { s.Met = true })
+	switch {
 	case w.Refused != "":
 		return "", fmt.Errorf("the primary refuses the link: %s", w.Refused)
 	case w.Spare != "":
@@ -228,7 +230,7 @@ func (r *Receiver) receive(conn net.Conn, from *bufio.Reader) error {
 			break
 		}
 		r.update(func(s *State) {
-			s.Heard, s.Met = r.Clock(), true
+			s.Heard = r.Clock()
 			if record.Kind == commitlog.Ping {
 				s.Named, s.Current = record.Named, record.Current
 			}
