@@ -15,7 +15,7 @@ var (
 	storage     = burden{"DRBD is a storage layer to operate", "no DRBD to operate"}
 	moreParts   = burden{"Patroni needs etcd or an operator, and a backup tool", ""}
 	unwatched   = burden{"it has no lag alarm and no fence against a returning primary", ""}
-	needsBucket = burden{"a bucket outage pauses the application without --peer-address", "it keeps serving in a bucket outage"}
+	needsBucket = burden{"it confirms no commit in a bucket outage", "it keeps serving in a bucket outage"}
 	ownScript   = burden{"you write the promotion script", ""}
 	anotherAPI  = burden{"the application must use an HTTP API", ""}
 	callsSync   = burden{"the application must call POST /sync", ""}

@@ -2,6 +2,9 @@ package advise
 
 const lagAlarm = "Put an alarm on the replica's lag: Litestream reports nothing when the bucket is down."
 
+// sqliteFailoverMs is the longest time without writes after a power cut under `holdfast sqlite run`.
+const sqliteFailoverMs = 1.6 * second
+
 func sqliteSetups(n Needs) []setup {
 	litestream := setup{
 		name: "litestream", title: "SQLite on a local disk with Litestream", software: []string{"litestream"},
@@ -20,15 +23,13 @@ func sqliteSetups(n Needs) []setup {
 		s.requests = perSecond{puts: litestream.requests.puts + 1, gets: 5 + litestream.requests.puts} // its heartbeat, fence and read-back
 		return s
 	}
-	standby := supervised(follow, "holdfast-follow", "SQLite with Litestream under `holdfast sqlite`, and a warm standby")
+	standby := waitingForStandby(supervised(follow, "holdfast-follow", "SQLite with Litestream under `holdfast sqlite`, and a synchronous standby"))
 	standby.switchover = true
 	standby.requests.puts, standby.requests.gets = standby.requests.puts+1, standby.requests.gets+1+2*litestream.requests.puts
 
 	automatic := standby
-	automatic.name, automatic.title, automatic.lab = "holdfast-auto", "SQLite under `holdfast sqlite run` on two servers, with automatic failover", "holdfast-sqlite-auto"
-	automatic.manual, automatic.downtime = false, predicted(8*second, "a lease of 5 s, a margin of 1 s, and the promotion")
-	automatic.burdens = []burden{young, needsBucket}
-	automatic.notes = []string{"Give each host --peer-address, so that the application keeps running in a bucket outage."}
+	automatic.name, automatic.title = "holdfast-auto", "SQLite under `holdfast sqlite run` on two servers, with a synchronous standby and automatic failover"
+	automatic.manual, automatic.labFailsOver, automatic.downtime = false, true, benchmarked(sqliteFailoverMs)
 	automatic.requests.puts++ // each renewal of the lease also lists
 
 	synced := withSync(automatic)
@@ -57,18 +58,30 @@ func sqliteSetups(n Needs) []setup {
 	if n.Kubernetes {
 		litestream = asSidecar(litestream, n)
 	}
-	return []setup{single, litestream, volume, standby, follow, automatic, synced, drbd, rqlite}
+	return []setup{single, litestream, automatic, volume, standby, follow, synced, drbd, rqlite}
+}
+
+// waitingForStandby has each commit of the application wait until the standby has flushed it. The primary flushes after that.
+func waitingForStandby(s setup) setup {
+	s.lab, s.labFailsOver = "holdfast-sqlite-standby", false
+	s.path = commitPath{flushes: 2, trips: 1, extraMs: 0.25}
+	s.hostLoss = predicted(0, "a commit waits for the standby")
+	s.notes = []string{
+		"Only the commits of the application and of `holdfast sqlite exec` wait for the standby. Start cron jobs and consoles with that command.",
+		"Page on its alarms: without its standby, the primary goes on alone, and its failure can then lose commits.",
+	}
+	return s
 }
 
 // withSync has the application confirm each commit with POST /sync.
 func withSync(s setup) setup {
 	s.name, s.title, s.lab = "holdfast-sync", "SQLite under `holdfast sqlite run` on two servers, with a sync before each confirmation", "holdfast-sqlite-sync"
 	s.path.bucketTrips, s.appChange = 3, "call POST /sync"
-	s.hostLoss = predicted(0, "a confirmed commit is in the bucket")
-	s.siteLoss = s.hostLoss
+	s.labFailsOver = false // the lab's setup runs with --async, which fails over later
+	s.siteLoss = predicted(0, "a confirmed commit is in the bucket")
 	s.burdens = []burden{young, needsBucket, callsSync}
 	s.notes = []string{
-		"Call POST /sync after a commit, and confirm the commit only after a 200. Other commits can still be lost.",
+		"Call POST /sync after a commit, and confirm the commit only after a 200. Other commits can still be lost with the site.",
 		"A sync takes three round trips to the bucket. The lab's bucket is local, so add yours to a latency from the lab.",
 	}
 	// Concurrent syncs share a round of one PUT, two LISTs and one GET. The standby reads each upload too.

@@ -75,11 +75,12 @@ func TestAdviseChooses(t *testing.T) {
 		s + "--max-downtime 5s --app-can-change": "rqlite",
 
 		// SQLite without loss.
-		"--engine sqlite --max-loss 0 --max-downtime 10s --app-can-change":                   "holdfast-sync",
-		"--engine sqlite --max-loss 0 --max-downtime 10s --app-can-change --max-commit 50ms": "rqlite",
-		"--engine sqlite --max-loss 0 --max-downtime 10s":                                    "nearest sqlite-volume", // the sync needs --app-can-change
-		"--engine sqlite --max-site-loss 0 --app-can-change":                                 "holdfast-sync",
-		"--engine sqlite --max-loss 0 --app-can-change":                                      "sqlite-volume",
+		"--engine sqlite --max-loss 0":                                     "holdfast-auto",
+		"--engine sqlite --max-loss 0 --max-downtime 10s":                  "holdfast-auto",
+		"--engine sqlite --max-loss 0 --max-downtime 10s --app-can-change": "holdfast-auto",
+		"--engine sqlite --max-loss 0 --max-downtime 1s --app-can-change":  "rqlite",
+		"--engine sqlite --max-site-loss 0 --app-can-change":               "holdfast-sync",
+		"--engine sqlite --max-loss 0 --without holdfast-auto":             "sqlite-volume",
 
 		"":                                     "holdfast",
 		"--without holdfast":                   "patroni",
@@ -94,9 +95,9 @@ func TestAdviseChooses(t *testing.T) {
 		"--size 20TB --without holdfast":       "nearest patroni-volumes",
 		p + "--max-downtime 5s":                "nearest patroni",
 		"--engine sqlite":                      "holdfast-sqlite",
-		"--engine sqlite --max-downtime 5s":    "nearest holdfast-auto",
+		"--engine sqlite --max-downtime 1s":    "nearest holdfast-auto",
 		"--engine sqlite --max-downtime 10s":   "holdfast-auto",
-		"--engine sqlite --online-maintenance": "holdfast-follow",
+		"--engine sqlite --online-maintenance": "holdfast-auto",
 		"--without holdfast,pgbackrest":        "nearest ",
 	} {
 		a := adviceFor(t, flags)
@@ -231,7 +232,7 @@ func TestAdviseWritesWhatPassesTheChecks(t *testing.T) {
 		"--max-downtime 30s --max-site-loss 5s": "patroni",
 		"--kubernetes --max-downtime 8min":      "pg-volume patroni",
 		"--kubernetes":                          "pg-volume pg-local cnpg pg-drbd holdfast holdfast-volumes cnpg-volumes",
-		"--engine sqlite":                       "holdfast-sqlite litestream sqlite-volume holdfast-follow litestream-follow holdfast-auto holdfast-sync rqlite",
+		"--engine sqlite":                       "holdfast-sqlite litestream holdfast-auto sqlite-volume holdfast-follow litestream-follow holdfast-sync rqlite",
 		"--engine sqlite --kubernetes":          "litestream sqlite-volume sqlite-drbd",
 	} {
 		for setup := range strings.FieldsSeq(setups) {
