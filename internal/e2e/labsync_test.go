@@ -27,8 +27,8 @@ func newSQLiteBench(t *testing.T) *bench {
 	return newBench(t)
 }
 
-// wantSyncHeld runs a study of holdfast-sqlite-sync. Each cell must lose nothing and recover completely.
-func (b *bench) wantSyncHeld(study string, cells int) {
+// wantNoSQLiteLoss runs a study. Each cell must lose nothing and recover completely.
+func (b *bench) wantNoSQLiteLoss(study string, cells int) {
 	t := b.t
 	t.Helper()
 	b.labRun(b.study(study)).want(t, 0)
@@ -45,7 +45,7 @@ func (b *bench) wantSyncHeld(study string, cells int) {
 		if m["not_writable"]+m["not_rejoined"]+m["not_taken_over"] > 0 {
 			t.Errorf("%s: incomplete recovery: %s: %v", c.Experiment, c.Recovery, m)
 		}
-		if c.Experiment == "partition" && m["unknown"] == 0 {
+		if c.Setup == "holdfast-sqlite-sync" && c.Experiment == "partition" && m["unknown"] == 0 {
 			t.Errorf("no sync failed during the partition: %v", m)
 		}
 	}
@@ -56,7 +56,7 @@ func (b *bench) wantSyncHeld(study string, cells int) {
 
 func TestSQLiteSyncSurvivesAPartition(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	newSQLiteBench(t).wantSyncHeld(`
+	newSQLiteBench(t).wantNoSQLiteLoss(`
 study: sync
 setups: [{setup: holdfast-sqlite-sync}]
 experiments: [{experiment: partition, ways: [both], hold: 1, writers: 4, rate: 200, seconds: 0.5, after: 0.5}]
@@ -67,15 +67,20 @@ func TestSQLiteSyncLosesNothingIn20Faults(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	b := newSQLiteBench(t)
 	b.deadline = longDeadline
-	b.wantSyncHeld(fmt.Sprintf(syncFaults, "holdfast-sqlite-sync", 6, 5, 3), 20)
+	b.wantNoSQLiteLoss(fmt.Sprintf(syncFaults, "holdfast-sqlite-sync", 6, 5, 3), 20)
 }
 
 // TestSQLiteWithoutSyncIsCaughtLosing is the negative control. A single power cut may follow an upload and lose nothing.
 func TestSQLiteWithoutSyncIsCaughtLosing(t *testing.T) {
+	wantControlCaught(t, "holdfast-sqlite-nosync")
+}
+
+// wantControlCaught expects a setup to break its promise under each kind of takeover.
+func wantControlCaught(t *testing.T, control string) {
 	testenv.SkipUnlessLong(t)
 	b := newSQLiteBench(t)
 	b.deadline = longDeadline
-	b.labRun(b.study(fmt.Sprintf(syncFaults, "holdfast-sqlite-nosync", 2, 2, 1))).want(t, 3, "a promise was broken")
+	b.labRun(b.study(fmt.Sprintf(syncFaults, control, 2, 2, 1))).want(t, 3, "a promise was broken")
 	lost := map[string]float64{}
 	for _, c := range b.result().Cells {
 		t.Logf("%s %v: %g acknowledged, %g lost", c.Experiment, c.Params["ways"], c.Metrics["acked"], c.Metrics["lost"])
@@ -85,7 +90,7 @@ func TestSQLiteWithoutSyncIsCaughtLosing(t *testing.T) {
 	}
 	for _, experiment := range []string{"power-off", "host-lost", "partition"} {
 		if lost[experiment] == 0 {
-			t.Errorf("%s lost no write without the sync", experiment)
+			t.Errorf("%s lost no write with %s", experiment, control)
 		}
 	}
 	b.clean()

@@ -12,6 +12,8 @@ setups:
   - setup: holdfast-sqlite
   - setup: holdfast-sqlite-auto
   - setup: holdfast-sqlite-sync
+  - setup: holdfast-sqlite-standby
+  - setup: holdfast-sqlite-standby-normal
   # Skipped without rqlited on the PATH.
   - setup: rqlite
   - setup: rqlite-queue
@@ -45,9 +47,9 @@ experiments:
   # Automatic failover, which includes the time to detect the failure.
   - experiment: power-off
     <<: *load
-    setups: [holdfast-sqlite-auto, holdfast-sqlite-sync]
+    setups: [holdfast-sqlite-auto, holdfast-sqlite-sync, holdfast-sqlite-standby, holdfast-sqlite-standby-normal]
     interval_ms: [250]
-    repeat: 4
+    repeat: 3
   - experiment: power-off
     <<: *load
     setups: [holdfast-sqlite-auto]
@@ -56,7 +58,8 @@ experiments:
   # A primary that is cut off must confirm nothing that its successor lacks.
   - experiment: partition
     <<: *load
-    setups: [holdfast-sqlite-sync]
+    setups: [holdfast-sqlite-sync, holdfast-sqlite-standby]
+    promote: [true]
     hold: 1
   - experiment: standby-reads
     setups: *followers
