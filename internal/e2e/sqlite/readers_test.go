@@ -39,7 +39,7 @@ func (h *host) hasStandbyFiles() {
 	// Closing the file in this process would release the locks of its connections.
 	header, err := exec.CommandContext(h.Context(), "head", "-c", "20", h.db).Output()
 	h.check(err)
-	if string(header[18:]) != "\x03\x02" {
+	if string(header[18:]) != "\xff\x02" {
 		h.Errorf("the write and read versions are %v", header[18:])
 	}
 	db, err := os.Stat(h.db)

@@ -171,7 +171,7 @@ func (d *DB) readMarker() (m Marker, err error) {
 	d.ownPages[0].Store(marked)
 	d.ownPages[1].Store(counted)
 	if err == nil && marked > 0 {
-		err = d.conn.QueryRowContext(ctx, "SELECT database, epoch, revision FROM _holdfast").Scan(&m.Database, &m.Epoch, &m.Revision)
+		err = d.conn.QueryRowContext(ctx, "SELECT database, epoch, revision FROM _holdfast WHERE id = 1").Scan(&m.Database, &m.Epoch, &m.Revision)
 	}
 	if err == nil && counted > 0 {
 		err = d.conn.QueryRowContext(ctx, "SELECT seq FROM _litestream_seq").Scan(&checkpoints)
@@ -270,9 +270,12 @@ func (d *DB) interruptWriter() {
 // mark raises the revision above any seen, even if the tables were reset. The caller holds d.mu.
 func (d *DB) mark(database string, epoch uint64) error {
 	err := d.exec("BEGIN IMMEDIATE; "+createTables+`; REPLACE INTO _holdfast VALUES (1, ?1, ?2,
-		1 + max(coalesce((SELECT revision FROM _holdfast), 0), ?3 - coalesce((SELECT seq FROM _litestream_seq), 0)))`,
+		1 + max(coalesce((SELECT revision FROM _holdfast WHERE id = 1), 0), ?3 - coalesce((SELECT seq FROM _litestream_seq), 0)))`,
 		database, int64(epoch), d.marked.Revision)
 	if err != nil {
+		return err
+	}
+	if err := d.recordMode(); err != nil {
 		return err
 	}
 	if err := d.commitWithHeader(); err != nil {
@@ -295,18 +298,23 @@ func (d *DB) commitWithHeader() error {
 }
 
 // Repair repeats the last Mark if the application has dropped, emptied or rewound our
-// tables or Litestream's, as schema tools do. It waits only briefly for the write lock.
+// tables or Litestream's, as schema tools do. It also records a new file mode. It waits only briefly for the write lock.
 func (d *DB) Repair() (repaired bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.pinned || d.marked.Database == "" {
 		return false, nil
 	}
-	if m, err := d.readMarker(); err != nil || m == d.marked && d.exec("SELECT 1 FROM _litestream_seq, _litestream_lock") == nil {
+	m, err := d.readMarker()
+	if err != nil {
 		return false, err
 	}
+	intact := m == d.marked && d.exec("SELECT 1 FROM _litestream_seq, _litestream_lock") == nil
+	if intact && d.recordedMode() == d.mode() {
+		return false, nil
+	}
 	err = d.briefly(func() error { return d.mark(d.marked.Database, d.marked.Epoch) })
-	return err == nil, err
+	return err == nil && !intact, err
 }
 
 // write retries because SQLite does not wait for every lock that a change of journal mode needs.

@@ -2,6 +2,7 @@ package dbfile
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -66,5 +67,16 @@ func TestRetainBesideAWriteTransaction(t *testing.T) {
 				t.Errorf("the WAL went from %v to %v (%v)", before, after, err)
 			}
 		})
+	}
+}
+
+func TestDatabaseWithoutARecordedModeIsPrivate(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	answers(t, once(t, path), firstRow, "wal")
+	check(t, RestoreMode(path))
+	info, err := os.Stat(path)
+	check(t, err)
+	if info.Mode() != 0o600 {
+		t.Errorf("its mode is %s", info.Mode())
 	}
 }

@@ -24,8 +24,10 @@ type versions [2]byte
 
 var (
 	writableVersions = versions{walMode, walMode}
-	sealedVersions   = versions{walMode + 1, walMode}
+	sealedVersions   = versions{255, walMode} // the builds with wal2 write to version 3, which 1.0 used
 )
+
+func (v versions) isSealed() bool { return v[0] > walMode }
 
 func readVersions(f *os.File) (v versions) {
 	_, _ = f.ReadAt(v[:], writeVersion) // a short file has none

@@ -32,7 +32,7 @@ func (i *Image) WritePage(h *ltx.Header, pgno uint32, page []byte) error {
 		i.offset = offset
 	}
 	i.run = append(i.run, page...)
-	if pgno == 1 && versions(page[writeVersion:]) == sealedVersions { // plain Litestream uploads a seal as any other change
+	if pgno == 1 && versions(page[writeVersion:]).isSealed() { // plain Litestream uploads a seal as any other change
 		copy(i.run[writeVersion:], writableVersions[:])
 	}
 	return nil

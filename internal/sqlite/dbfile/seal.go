@@ -52,7 +52,7 @@ func (p firstPage) content() Content {
 		return Empty
 	case !hasMagic(p.data):
 		return Unknown
-	case p.data[writeVersion] == sealedVersions[0]:
+	case versions(p.data[writeVersion:]).isSealed():
 		return Sealed
 	}
 	return Writable
@@ -259,7 +259,7 @@ func (l *WriteLock) changeWAL(page firstPage, v versions) error {
 			return err
 		}
 	}
-	if v == sealedVersions || readVersions(l.main) != sealedVersions {
+	if v.isSealed() || !readVersions(l.main).isSealed() {
 		return nil
 	}
 	return l.unsealCheckpointed()

@@ -248,3 +248,22 @@ func TestReaderWithoutWriteAccess(t *testing.T) {
 		answers(t, reader, "SELECT x FROM t;", value)
 	}
 }
+
+// The builds of SQLite with wal2 write to a file of version 3, which 1.0 used.
+func TestAnyUnknownWriteVersionIsASeal(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	answers(t, once(t, path), firstRow, "wal")
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	check(t, err)
+	defer f.Close()
+	_, err = f.WriteAt([]byte{3}, writeVersion)
+	check(t, err)
+	if got, err := ReadContent(path); got != Sealed {
+		t.Errorf("the content of a file that 1.0 has sealed is %d: %v", got, err)
+	}
+	setSeal(t, path, Writable)
+	setSeal(t, path, Sealed)
+	if got := readVersions(f); got[0] != 255 {
+		t.Errorf("the write version is %d", got[0])
+	}
+}

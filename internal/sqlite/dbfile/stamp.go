@@ -58,7 +58,7 @@ func EmptyWAL(path string) (Stamp, WALPosition, error) {
 	if !checkpointed {
 		return Stamp{}, WALPosition{}, nil
 	}
-	if readVersions(file) == sealedVersions {
+	if readVersions(file).isSealed() {
 		end = end.BeforeSeal()
 	}
 	stamped, err := stamp(file, path)

@@ -115,6 +115,9 @@ func (d *File) requireEqualAt(ctx context.Context, at replica.Position) error {
 
 // install moves a restored file to the database's path, which must be free.
 func (d *File) install(file string) error {
+	if err := dbfile.RestoreMode(file); err != nil {
+		return fmt.Errorf("set the mode of %s: %w", d.Path, err)
+	}
 	if d.isMember() {
 		if err := os.MkdirAll(filepath.Dir(d.Path), 0o777); err != nil {
 			return err
