@@ -40,7 +40,9 @@ func Run(ctx context.Context, o Options) error {
 
 func (n *node) runAutomatic(ctx context.Context) error {
 	var last, told error
+	defer n.Receiver.Close()
 	for wasted, lapses := 0, 0; ; {
+		n.resumeSession(ctx)
 		claims, began := n.Claims, time.Now()
 		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, lapses) })
 		if lapses++; !errors.Is(err, primary.ErrLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
@@ -75,6 +77,16 @@ func (n *node) runAutomatic(ctx context.Context) error {
 		if last = err; err != nil && !wait.Sleep(ctx, pause) {
 			return nil
 		}
+	}
+}
+
+// resumeSession lets a standby that has restarted keep its primary running while the bucket is down.
+func (n *node) resumeSession(ctx context.Context) {
+	if n.Dir.Role != replica.RoleStandby {
+		return
+	}
+	if err := n.Receiver.Resume(ctx, n.Dial, n.Dir.Node); err != nil {
+		n.Log.Warn("cannot continue the commit log, so the primary needs the bucket to go on", "error", err)
 	}
 }
 

@@ -119,6 +119,32 @@ func TestPrimaryAndStandbyNeedNoBucket(t *testing.T) {
 	})
 }
 
+func TestStandbyRestartsInABucketOutage(t *testing.T) {
+	for _, s := range []setup{{}, withDirectory} {
+		eachWith(t, seeds(4, 100), s, func(t *testing.T, seed uint64, w *world, primary *simHost) {
+			current := w.synchronous(primary)
+			route([]network{stall, faults[0]}[seed%2], w.hosts...)
+			for range 2 {
+				time.Sleep(w.upTo(10 * time.Second))
+				if seed/2%2 == 0 {
+					current.restart()
+				} else {
+					current.powerOff()
+					current.powerOn()
+				}
+				if gap := w.longestGap(15 * time.Second); gap > 4*time.Second {
+					t.Errorf("seed %d: no commit for %s", seed, gap)
+				}
+			}
+			w.requireStarts(t, seed, 1)
+			primary.powerOff()
+			route(healthy, w.hosts...)
+			time.Sleep(40 * time.Second)
+			w.only(t, seed)
+		})
+	}
+}
+
 // The standby's log has what the bucket has refused for a minute.
 func TestFailoverAfterRefusedUploadsLosesNothing(t *testing.T) {
 	for _, s := range []setup{{cron: true}, withDirectory} {
@@ -288,6 +314,20 @@ var hazards = map[mutation.Mutation]func(w *world, primary, current *simHost){
 		}
 		routePeers(healthy, primary)
 		time.Sleep(30 * time.Second)
+	},
+	// A standby that cannot lead stores its log for another host, and then restarts beside the old primary.
+	mutation.RetiredLogIsResumed: func(w *world, primary, current *simHost) {
+		w.do(func() { current.full = true })
+		time.Sleep(2 * time.Second)
+		route(stall, primary)
+		cutLink(primary)
+		time.Sleep(20 * time.Second)
+		route(stall, current)
+		current.powerOff()
+		w.do(func() { current.full = false })
+		routePeers(healthy, primary)
+		current.powerOn()
+		time.Sleep(10 * time.Second)
 	},
 	// Every host loses power, and the primary returns first, without what it had not flushed.
 	mutation.RebootedPrimaryLeads: func(w *world, primary, _ *simHost) {

@@ -64,6 +64,38 @@ func (w *writer) after(txid uint64) (Changes, error) {
 	return all[""], err
 }
 
+func TestReopenedLogContinues(t *testing.T) {
+	w := newWriter(t)
+	for txid := range uint64(8) {
+		w.commit(40)
+		w.mark(w.last-10, txid+2)
+		w.commit(3)
+		torn := w.current()
+		_, err := torn.WriteAt([]byte("torn"), torn.used-100)
+		check(t, err)
+		w.Close()
+		want := w.last - 1
+		w.Log, w.last, err = Reopen(w.dir, w.ID)
+		check(t, err)
+		t.Cleanup(w.Log.Close)
+		if w.last != want {
+			t.Fatalf("the log ends at %d, want %d", w.last, want)
+		}
+		w.commit(2)
+		c, err := Open(w.dir, w.ID)
+		check(t, err)
+		first, last := c.entries[0].Sequence, c.entries[len(c.entries)-1].Sequence
+		c.Close()
+		if first > want-12 || last != w.last {
+			t.Fatalf("the log has records %d to %d, want %d to %d", first, last, want-12, w.last)
+		}
+	}
+	w.mark(w.last, 10)
+	if len(w.segments) > 1 {
+		t.Errorf("%d segments are in use", len(w.segments))
+	}
+}
+
 func TestSegmentsAreUsedAgain(t *testing.T) {
 	w := newWriter(t)
 	for txid := range uint64(20) {

@@ -1,11 +1,14 @@
 package commitlog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 
@@ -54,6 +57,56 @@ func Create(dir, id string) (*Log, error) {
 		return nil, err
 	}
 	return l, nil
+}
+
+// Reopen continues the log in dir, whose last record it returns. Every record is then durable.
+func Reopen(dir, id string) (_ *Log, last uint64, err error) {
+	names, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, 0, err
+	}
+	l := &Log{ID: id, dir: dir}
+	defer func() {
+		if err != nil {
+			l.Close()
+		}
+	}()
+	for _, name := range names {
+		number, notSegment := strconv.Atoi(name.Name())
+		if notSegment != nil {
+			continue
+		}
+		l.created = max(l.created, number+1)
+		if err := l.adopt(filepath.Join(dir, name.Name())); err != nil {
+			return nil, 0, fmt.Errorf("read the commit log: %w", err)
+		}
+	}
+	slices.SortFunc(l.segments, func(a, b *segment) int { return cmp.Compare(a.last, b.last) })
+	if len(l.segments) > 0 {
+		last = l.current().last
+	}
+	return l, last, l.roll()
+}
+
+// adopt treats a segment as full. It removes one without records, whose creation may have been cut short.
+func (l *Log) adopt(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	run, err := scanSegment(f, l.ID)
+	if err == nil && len(run) == 0 {
+		err = os.Remove(path)
+	}
+	if err != nil || len(run) == 0 {
+		return errors.Join(err, f.Close())
+	}
+	s := &segment{File: f, last: run[len(run)-1].Sequence}
+	l.segments = append(l.segments, s)
+	if s.size, err = f.Seek(0, io.SeekEnd); err != nil {
+		return err
+	}
+	return f.Sync()
 }
 
 // Remove deletes the log in dir, if there is one.

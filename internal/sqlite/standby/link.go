@@ -125,8 +125,10 @@ func (s *Standby) tendSilence(ctx context.Context) error {
 	if err != nil || right != failover.HasLog || s.stored == state.Log || s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil {
 		return err
 	}
-	s.Receiver.Retire()
 	defer s.Receiver.Start(ctx)
+	if err := s.Receiver.Retire(); err != nil {
+		return err
+	}
 	log, err := s.OpenLog(ctx, succession)
 	if err != nil || log == nil {
 		return err

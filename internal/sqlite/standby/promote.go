@@ -79,7 +79,9 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 	}
 	s.Upstream.Record(host.PrimaryView{Read: time.Now()})
 	s.ReportHealth(health.Starting)
-	s.Receiver.Retire()
+	if err := s.Receiver.Retire(); err != nil {
+		return err
+	}
 	if err := s.copy.Replay(ctx, s.tail); err != nil {
 		return err
 	}

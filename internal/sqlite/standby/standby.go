@@ -73,7 +73,7 @@ func New(n *host.Host) *Standby {
 
 // Close closes the files.
 func (s *Standby) Close() {
-	s.Receiver.Retire()
+	s.Receiver.Close()
 	s.closeLog()
 	s.copy.Close()
 }
@@ -108,6 +108,7 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 	}
 	defer stopWatching()
 	s.promoted = stopWatching
+	n.Receiver.Fence() // it may have resumed its session
 	n.Receiver.Peer = stream.Peer{Dial: n.Dial, Node: n.Dir.Node, Rank: s.rank, Primary: func() *replica.Link { return n.Upstream.View().Link }}
 	for {
 		n.Receiver.Start(ctx) // again after a promotion that has failed

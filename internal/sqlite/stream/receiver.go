@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -45,16 +46,16 @@ type Peer struct {
 	Rank    func() Rank
 }
 
-// Receiver is a standby's end. It continues only a log that it has begun itself, so no
-// restart can undo a Fence. Start, Fence and Retire belong to one goroutine.
+// Receiver is a standby's end. All its methods but State belong to one goroutine.
 type Receiver struct {
 	Peer
 	Clock failover.Clock
 	Dir   string // of the commit log
 
-	stop func()         // nil while it is fenced
-	log  *commitlog.Log // nil unless it can be continued
-	last uint64         // in log
+	stop   func()         // nil while it is fenced
+	log    *commitlog.Log // nil unless it can be continued
+	last   uint64         // in log
+	secret string         // of its session
 
 	mu    sync.Mutex
 	state State
@@ -94,15 +95,24 @@ func (r *Receiver) Fence() State {
 	return r.State()
 }
 
-// Retire is a Fence that lasts for the present log.
-func (r *Receiver) Retire() {
+// Close is a Fence that only Resume ends for the present log.
+func (r *Receiver) Close() {
 	r.Fence()
 	r.closeLog()
 }
 
+// Retire is a Fence that lasts for the present log, also across a restart.
+func (r *Receiver) Retire() error {
+	r.Close()
+	if mutation.RetiredLogIsResumed.Active() {
+		return nil
+	}
+	return r.removeTicket()
+}
+
 // Discard deletes the log of a host that has become the primary.
 func (r *Receiver) Discard() {
-	r.Retire()
+	_ = r.Retire()       // a promotion has done that already
 	_ = r.replaceLog("") // otherwise the next log replaces it
 	r.update(func(s *State) { s.Spare, s.Err = "", nil })
 }
@@ -111,7 +121,7 @@ func (r *Receiver) closeLog() {
 	if r.log != nil {
 		r.log.Close()
 	}
-	r.log, r.last = nil, 0
+	r.log, r.last, r.secret = nil, 0, ""
 }
 
 func (r *Receiver) run(ctx context.Context) {
@@ -136,7 +146,7 @@ func (r *Receiver) run(ctx context.Context) {
 
 // connect returns no error for a session that has ended, because the next attempt shows what is wrong.
 func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank) (spare string, err error) {
-	h := hello{Version: wireVersion, Node: r.Node, Rank: rank, Log: r.State().Log, Resume: r.log != nil, Last: r.last}
+	h := hello{Version: wireVersion, Node: r.Node, Rank: rank, Log: r.State().Log, Secret: r.secret, Last: r.last}
 	dialing, cancel := context.WithTimeout(ctx, dialLimit)
 	defer cancel()
 	conn, err := r.Dial(dialing, primary)
@@ -156,12 +166,15 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 		return "", fmt.Errorf("the primary refuses the link: %s", w.Refused)
 	case w.Spare != "":
 		return w.Spare, r.replaceLog("")
-	case w.Log == "":
+	case w.Log == "": // its session is over
+		r.closeLog()
 		return "", nil
 	case r.log == nil || w.Log != r.log.ID:
 		if err := r.replaceLog(w.Log); err != nil {
 			return "", err
 		}
+		r.secret = w.Secret
+		_ = r.saveTicket(primary) // otherwise a restart needs the bucket
 	}
 	r.update(func(s *State) { s.Spare, s.Err = "", nil })
 	return "", r.receive(conn, from)

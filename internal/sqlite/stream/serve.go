@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/rand"
+	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -34,13 +35,20 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	w := welcome{Version: wireVersion}
 	var session *Session
 	var host string
-	if err == nil && !h.Probe {
+	var resumes bool
+	s.read(func() { resumes = s.session.isResumedBy(h) })
+	wantsSession := !h.Probe && (resumes || h.Rank > CannotStream)
+	if err == nil && wantsSession && !resumes {
 		host, err = s.authenticate(life, h.Node, key)
 	}
 	if err != nil {
 		w.Refused = err.Error()
-	} else if !h.Probe {
-		s.update(func() { session = s.admit(conn, h, host, &w) })
+	} else if wantsSession {
+		s.update(func() {
+			if !resumes || s.session.isResumedBy(h) { // the secret proves nothing once its session has ended
+				session = s.admit(conn, h, host, &w)
+			}
+		})
 		s.recordNow.Send()
 	}
 	_ = sendLine(conn, w) // the session notices a failure
@@ -51,7 +59,7 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 }
 
 // authenticate returns the name of a standby whose report in the bucket has this key.
-// It remembers the key, so that the standby can resume in a bucket outage.
+// It remembers the key, because a spare asks every second.
 func (s *Sender) authenticate(ctx context.Context, node, key string) (host string, err error) {
 	var known bool
 	s.read(func() { host, known = s.keys[node+" "+key] })
@@ -80,6 +88,11 @@ func (s *Sender) authenticate(ctx context.Context, node, key string) (host strin
 	return reports[0].Host, nil
 }
 
+// isResumedBy reports whether a greeting has the session's secret. s may be nil.
+func (s *Session) isResumedBy(h hello) bool {
+	return s != nil && subtle.ConstantTimeCompare([]byte(h.Secret), []byte(s.secret)) == 1
+}
+
 // admit returns the session that the connection carries, if any, and fills in the welcome. The caller holds s.mu.
 func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session {
 	session, now := s.session, s.Clock()
@@ -98,7 +111,7 @@ func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session
 			s.quorum.Break()
 		}
 		return nil
-	case !h.Resume || h.Log != session.standby.Log || h.Last < session.dropped:
+	case !session.isResumedBy(h) || h.Last < session.dropped:
 		session.cause = errors.New("it has restarted")
 		s.quorum.Break()
 		return nil
@@ -106,14 +119,14 @@ func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session
 	if session.conn != nil {
 		_ = session.conn.Close()
 	}
-	session.conn, session.pingDue, w.Log = conn, true, session.standby.Log
+	session.conn, session.pingDue, w.Log, w.Secret = conn, true, session.standby.Log, session.secret
 	return session
 }
 
 // join begins a session. The caller holds s.mu.
 func (s *Sender) join(standby replica.Standby) *Session {
 	s.quorum.Join(standby)
-	s.session = &Session{sender: s, standby: standby, sendNow: routine.NewSignal(), rankedAt: s.Clock()}
+	s.session = &Session{sender: s, standby: standby, secret: rand.Text(), sendNow: routine.NewSignal(), rankedAt: s.Clock()}
 	life, end := context.WithCancel(s.life)
 	reading, endReading := context.WithCancel(s.admitting)
 	s.session.life, s.session.reading = life, reading

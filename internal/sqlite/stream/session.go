@@ -31,6 +31,7 @@ var ErrEnded = errors.New("the stream has ended")
 type Session struct {
 	sender  *Sender
 	standby replica.Standby
+	secret  string
 	life    context.Context
 	end     func()
 	sendNow routine.Signal

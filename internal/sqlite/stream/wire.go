@@ -34,7 +34,7 @@ type hello struct {
 	Node    string `json:"node,omitempty"`
 	Rank    Rank   `json:"rank,omitempty"`
 	Log     string `json:"log,omitempty"`    // the ID of the standby's commit log
-	Resume  bool   `json:"resume,omitempty"` // it can continue that log after the record Last
+	Secret  string `json:"secret,omitempty"` // of that log's session, if it can continue it after the record Last
 	Last    uint64 `json:"last,omitempty"`
 }
 
@@ -42,6 +42,7 @@ type hello struct {
 type welcome struct {
 	Version int    `json:"version"`
 	Log     string `json:"log,omitempty"`     // to continue, or to begin in place of the standby's own
+	Secret  string `json:"secret,omitempty"`  // proves later who has that log
 	Spare   string `json:"spare,omitempty"`   // why the primary does not need this standby's link
 	Refused string `json:"refused,omitempty"` // why it does not accept it
 }
