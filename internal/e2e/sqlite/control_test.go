@@ -22,6 +22,7 @@ type control struct {
 
 	mu       sync.Mutex // while it repeats commits
 	repeated map[string]bool
+	since    time.Time // it has seen every earlier commit
 }
 
 // withControl starts the control of a history on S3.
@@ -44,8 +45,10 @@ func (y *history) withControl() *history {
 func (c *control) repeat() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	since := c.since
+	c.since = time.Now().Add(-2 * time.Second) // a writer takes the time before it appends to the ledger
 	var rows []string
-	for _, a := range c.history.attempts() {
+	for _, a := range c.history.attemptsSince(since) {
 		if a.gated() && a.acknowledged() && a.File == c.history.files[0] && !c.repeated[a.Value] {
 			c.repeated[a.Value], rows = true, append(rows, "('"+a.Value+"')")
 		}

@@ -126,9 +126,14 @@ func (y *history) foreignAttempts(since time.Time) (all []attempt) {
 }
 
 // attempts returns the ledger and the application's commits.
-func (y *history) attempts() []attempt {
-	all := y.foreignAttempts(time.Time{})
+func (y *history) attempts() []attempt { return y.attemptsSince(time.Time{}) }
+
+func (y *history) attemptsSince(since time.Time) []attempt {
+	all := y.foreignAttempts(since)
 	for _, c := range y.commits() {
+		if time.Unix(0, c.at).Before(since) {
+			continue
+		}
 		for _, name := range y.files {
 			all = append(all, attempt{At: time.Unix(0, c.at), Host: c.host, Kind: ownApplication, File: name, Value: c.value})
 		}
@@ -280,7 +285,8 @@ func (y *history) finish() {
 	y.Helper()
 	y.requireNoLoss(y.end())
 	y.requireSameFiles(y.inodes)
-	y.Logf("%d commits were lost to faults", len(y.excused))
+	gated := slices.DeleteFunc(slices.Collect(maps.Keys(y.excused)), func(a attempt) bool { return !a.gated() })
+	y.Logf("%d commits were lost to faults, %d of them gated", len(y.excused), len(gated))
 	attempts := y.attempts()
 	for _, kind := range []string{cronJob, busyConsole, idleConnection} {
 		own := slices.DeleteFunc(slices.Clone(attempts), func(a attempt) bool { return a.Kind != kind })

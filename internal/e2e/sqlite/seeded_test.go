@@ -65,6 +65,23 @@ func TestEachEvent(t *testing.T) {
 	}
 }
 
+// TestEventsThatEndangerCommits applies the oracle and the control to each such event on the primary, which few seeds draw.
+func TestEventsThatEndangerCommits(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, name := range slices.Sorted(maps.Keys(eventFates)) {
+		for layout, files := range layouts {
+			t.Run(name+"/"+layout, func(t *testing.T) {
+				f := onS3(t, s3test.Start).fleet(files...)
+				f.diskMB = 64
+				f.start(2)
+				y := f.withForeignWriters().withControl()
+				y.suffer(name, true, 2*time.Second)
+				y.requireNoLoss(y.end())
+			})
+		}
+	}
+}
+
 // replicated returns a commit that every host has in every file.
 func (f *fleet) replicated() commit {
 	f.Helper()
