@@ -121,6 +121,7 @@ func TestStallPausesTheApplication(t *testing.T) {
 	if _, err := file.Read(header); err != nil || header[18] != 2 {
 		t.Errorf("the pause has sealed the file: %v", err)
 	}
+	time.Sleep(2 * time.Second) // a brief pause is not told
 	a.wire.repair()
 	a.logged("resumed the application")
 	f.setStalled(false)

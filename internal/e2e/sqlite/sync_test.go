@@ -94,10 +94,10 @@ func TestSyncOfAReplacedPrimary(t *testing.T) {
 		isControl := strings.Contains(r.URL.Path, "/holdfast/") || strings.Contains(r.URL.RawQuery, "holdfast")
 		return !isControl || lists.Load() && r.Method == http.MethodGet && !strings.HasSuffix(r.URL.Path, "latest")
 	})
-	b.promoteWithLoss(b.db)
+	epoch := b.promoteWithLoss(b.db).Epoch
 	a.insert("lost").syncAnswers("?timeout=2s", "", http.StatusServiceUnavailable, "not confirmed")
 	lists.Store(true)
-	a.syncAnswers("", "", http.StatusConflict, "has claimed epoch 2")
+	a.syncAnswers("", "", http.StatusConflict, fmt.Sprint("has claimed epoch ", epoch))
 	b.has("a ")
 }
 
