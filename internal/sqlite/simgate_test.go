@@ -119,6 +119,21 @@ func TestPrimaryAndStandbyNeedNoBucket(t *testing.T) {
 	})
 }
 
+// Its own packets still arrive, so a record that gives the standby up would be stored, and leave nobody to lead.
+func TestPrimaryThatReceivesNothingIsReplaced(t *testing.T) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		current, deaf := w.synchronous(primary), network{latency: healthy.latency, loseReplies: true, deaf: true}
+		route(deaf, primary)
+		routePeers(deaf, primary)
+		time.Sleep(10 * time.Second)
+		if w.only(t, seed) != current {
+			t.Errorf("seed %d: the standby has not taken over", seed)
+		}
+		w.heal()
+		time.Sleep(30 * time.Second)
+	})
+}
+
 func TestStandbyRestartsInABucketOutage(t *testing.T) {
 	for _, s := range []setup{{}, withDirectory} {
 		eachWith(t, seeds(4, 100), s, func(t *testing.T, seed uint64, w *world, primary *simHost) {

@@ -31,6 +31,7 @@ type network struct {
 	latency                  time.Duration
 	refuse, hang, writesOnly bool
 	loseReplies              bool // of writes, which take effect
+	deaf                     bool // reads get no reply either
 	onlyUploads              bool // those of Litestream pass, and every other request hangs
 	noUploads                bool // those are refused, and every other request passes
 	onlyRecords              bool // only the records of the standby pass
@@ -228,7 +229,7 @@ func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 		if write {
 			wait.Sleep(ctx, delay+1)
 		}
-		if wait.Sleep(ctx, n.latency-delay) && (!write || !n.loseReplies) {
+		if wait.Sleep(ctx, n.latency-delay) && (!write || !n.loseReplies) && !n.deaf {
 			return nil
 		}
 	}

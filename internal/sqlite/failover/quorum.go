@@ -58,6 +58,7 @@ type session struct {
 	answered      Instant // when the last answered ping was sent
 	silent, stuck time.Duration
 	broken        bool
+	probed        bool // the bucket has answered since the standby fell silent
 }
 
 // Standby returns the standby of the session, or the zero value.
@@ -90,7 +91,7 @@ func (q *Quorum) Aligned() {
 
 // Answered records an answer of the standby. ping is when the last ping that it has seen was sent.
 func (q *Quorum) Answered(flushed uint64, ping Instant) {
-	q.silent, q.answered = 0, max(q.answered, ping)
+	q.silent, q.probed, q.answered = 0, false, max(q.answered, ping)
 	if flushed > q.flushed && flushed <= q.sent {
 		q.flushed, q.stuck = flushed, 0
 	}
@@ -144,9 +145,21 @@ func (q *Quorum) Released(log string, sequence uint64) bool {
 	return log != q.standby.Log || sequence <= q.flushed || q.unprotected && !q.possible.current
 }
 
+// NeedsProbe reports whether the bucket must answer a request before Next goes on. A primary that receives nothing
+// could still store that its standby is given up. It would never learn that, and no host could lead.
+func (q *Quorum) NeedsProbe() bool {
+	return q.possible.current && q.silent > silenceLimit/2 && !q.probed
+}
+
+// Probed records that answer.
+func (q *Quorum) Probed() { q.probed = true }
+
 // Next returns the record that the bucket must get, if any. The caller sends it, and then lists the claims.
 // It sends one at a time, each under a higher key.
 func (q *Quorum) Next() (record replica.Standby, due bool) {
+	if q.NeedsProbe() {
+		return record, false
+	}
 	caughtUp := q.floor > 0 && q.flushed >= q.floor
 	if caughtUp {
 		record = q.standby

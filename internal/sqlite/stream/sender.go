@@ -252,6 +252,7 @@ func (s *Sender) keepRecord(ctx context.Context) {
 		var record, before replica.Standby
 		var due bool
 		var cause error
+		s.probe(ctx)
 		s.update(func() { record, due = s.quorum.Next() })
 		if !due || s.store(ctx, record) != nil { // the next tick tries again
 			continue
@@ -268,6 +269,20 @@ func (s *Sender) keepRecord(ctx context.Context) {
 		s.recordNow.Send()
 		key := s.recordKey
 		s.jobs.Go(func() { s.tidy(ctx, before, record, cause, key) })
+	}
+}
+
+// probe asks the bucket for an answer if the quorum needs one. After a failure, the next tick tries again.
+func (s *Sender) probe(ctx context.Context) {
+	var needed bool
+	s.read(func() { needed = s.quorum.NeedsProbe() })
+	if !needed {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 4*replica.RequestTimeout)
+	defer cancel()
+	if mutation.StandbyIsGivenUpUnlisted.Active() || s.RequireNoClaim(ctx) == nil {
+		s.update(s.quorum.Probed)
 	}
 }
 
