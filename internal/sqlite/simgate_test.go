@@ -125,6 +125,8 @@ func TestPrimaryThatReceivesNothingIsReplaced(t *testing.T) {
 		current, deaf := w.synchronous(primary), network{latency: healthy.latency, loseReplies: true, deaf: true}
 		route(deaf, primary)
 		routePeers(deaf, primary)
+		time.Sleep(w.upTo(time.Second)) // TCP sends nothing new once its segments go unacknowledged
+		cutLink(primary)
 		time.Sleep(10 * time.Second)
 		if w.only(t, seed) != current {
 			t.Errorf("seed %d: the standby has not taken over", seed)

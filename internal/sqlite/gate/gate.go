@@ -37,7 +37,8 @@ type Gate struct {
 	// Listener must stay open in some process until the tree has ended. After its last close, held writes fail.
 	Listener *os.File
 
-	held func(thread int) // optional; called for each write that admit has refused
+	passes func(caller) bool // optional; lets a write continue without admit, and must not wait
+	held   func(thread int)  // optional; called for each write that admit has refused
 }
 
 // Start calls start on a thread whose children are behind the gate. If the host has no gate, it returns the
@@ -84,16 +85,23 @@ func (g *Gate) Serve(admit Admit) {
 // serveNext handles a write on the thread that the kernel woke for it, and leaves the next one to another goroutine.
 func (g *Gate) serveNext(admit Admit, ended chan<- struct{}) {
 	n, err := g.receive()
+	for ; err == nil && g.passes != nil && g.passes(caller{g, n}); n, err = g.receive() {
+		g.release(n)
+	}
 	if err != nil {
 		close(ended)
 		return
 	}
 	go g.serveNext(admit, ended)
 	if admit(caller{g, n}.write()) {
-		_ = g.ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&response{id: n.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE})) // it may have been withdrawn
+		g.release(n)
 	} else if g.held != nil && g.waits(n) {
 		g.held(int(n.thread))
 	}
+}
+
+func (g *Gate) release(n *notification) {
+	_ = g.ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&response{id: n.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE})) // it may have been withdrawn
 }
 
 func (g *Gate) receive() (*notification, error) {

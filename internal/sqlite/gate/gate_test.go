@@ -2,8 +2,11 @@ package gate
 
 import (
 	"bytes"
+	"errors"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 )
@@ -46,5 +49,43 @@ func TestFilterHoldsOnlyPossibleCommits(t *testing.T) {
 		if _, got := held.Load(w); got != holds {
 			t.Errorf("%+v was held: %t", w, got)
 		}
+	}
+}
+
+func TestRelayPassesOnOnlyCommitsAndFirstFrames(t *testing.T) {
+	const page = 4096
+	file, err := os.Create(filepath.Join(t.TempDir(), "wal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	near, far := net.Pipe()
+	relayed := make(chan int64, 10)
+	go ServeRelay(far, func(w Write) bool {
+		relayed <- (w.Offset - firstPage) / (page + frameHeader)
+		return true
+	})
+	err = Start(func(g *Gate) {
+		defer g.Listener.Close()
+		defer near.Close()
+		go g.Relay(near)
+		for frame, pages := range []byte{0, 0, 0, 7, 0, 9} {
+			offset := int64(firstPage + frame*(page+frameHeader))
+			_, headerErr := file.WriteAt([]byte{7: pages, frameHeader - 1: 0}, offset-frameHeader)
+			_, pageErr := file.WriteAt(make([]byte, page), offset)
+			if err := errors.Join(headerErr, pageErr); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []int64
+	for len(relayed) > 0 {
+		got = append(got, <-relayed)
+	}
+	if !slices.Equal(got, []int64{0, 3, 5}) {
+		t.Errorf("the frames %v were relayed", got)
 	}
 }

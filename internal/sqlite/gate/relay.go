@@ -7,6 +7,8 @@ import (
 	"io"
 	"sync"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // Only an ancestor may read a process's memory on many hosts. So the parent of a command that holdfast
@@ -24,6 +26,7 @@ type relayedWrite struct {
 // From then on, each process that reaches the gate is killed.
 func (g *Gate) Relay(conn io.ReadWriter) {
 	g.held = func(thread int) { _ = syscall.Kill(thread, syscall.SIGKILL) }
+	g.passes = caller.isInsideTransaction // relaying each page would make a large transaction many times slower
 	var turn sync.Mutex
 	writes, admitted := gob.NewEncoder(conn), make(chan struct{})
 	go g.Serve(func(w Write) bool {
@@ -45,6 +48,23 @@ func (g *Gate) Relay(conn io.ReadWriter) {
 			return
 		}
 	}
+}
+
+// isInsideTransaction reports whether c is known to write a WAL frame that is neither a commit nor the first.
+// It opens and closes the file, so this process must hold no lock on it.
+func (c caller) isInsideTransaction() bool {
+	w := c.write()
+	if c.architecture != nativeArchitecture || w.Offset <= firstPage || (w.Offset-firstPage)%(w.Size+frameHeader) != 0 {
+		return false
+	}
+	fd, err := unix.Open(c.descriptor(), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = unix.Close(fd) }()
+	var pagesAfterCommit [4]byte
+	n, _ := unix.Pread(fd, pagesAfterCommit[:], w.Offset-frameHeader+4)
+	return n == len(pagesAfterCommit) && pagesAfterCommit == [4]byte{}
 }
 
 func inspectAll(w Write) (relayedWrite, error) {
