@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 // lifeProbeLimit is how long a primary gets to show that it runs, before a host that cannot prove its right replaces it.
@@ -69,17 +70,18 @@ func (n *Host) OpenLog(ctx context.Context, s failover.Succession) (*commitlog.C
 
 // ExplainLoss says what a takeover by this host would lose, and how to go on.
 func (n *Host) ExplainLoss(s failover.Succession) string {
+	command := shellword.Join("holdfast", "sqlite", "promote", "--allow-data-loss", n.Shown)
 	lost := "commits of " + s.Writer.Host
 	if !s.Beat.Through.IsZero() {
 		lost += " after " + s.Beat.Through.UTC().Format("2006-01-02 15:04:05 MST")
 	}
 	switch {
 	case s.Standby.Current && s.Writer.Node == n.Dir.Node:
-		return fmt.Sprintf("this host may have lost its last commits, and only the standby on %s is sure to have them. Start that host. To go on without it, run `holdfast sqlite promote --allow-data-loss` here", s.Standby.Host)
+		return fmt.Sprintf("this host may have lost its last commits, and only the standby on %s is sure to have them. Start that host. To go on without it, run `%s` here", s.Standby.Host, command)
 	case s.Standby.Current:
-		return fmt.Sprintf("a takeover may lose the %s, which the standby on %s has. Start either host. To give those commits up, power both off and run `holdfast sqlite promote --allow-data-loss`", lost, s.Standby.Host)
+		return fmt.Sprintf("a takeover may lose the %s, which the standby on %s has. Start either host. To give those commits up, power both off and run `%s`", lost, s.Standby.Host, command)
 	}
-	return fmt.Sprintf("a takeover may lose the %s, because no standby was confirming them. Start that host. To give those commits up, power it off and run `holdfast sqlite promote --allow-data-loss`", lost)
+	return fmt.Sprintf("a takeover may lose the %s, because no standby was confirming them. Start that host. To give those commits up, power it off and run `%s`", lost, command)
 }
 
 // RequireSilent fails if the primary that wrote beat still answers on its link.

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
-// keptLocally is the number of dated copies that stay on the disk. Older ones move to the bucket.
+// keptLocally is the number of dated copies of each database that stay on the disk. Older ones move to the bucket.
 const keptLocally = 3
 
 // keep copies a sealed file with its journal to a name of its own. The copy is writable.
@@ -195,7 +195,8 @@ func (o *Owner) LimitKept(ctx context.Context) error {
 	return o.offloadWhile(ctx, func(kept int) bool { return kept > keptLocally })
 }
 
-// offloadWhile moves dated files to the bucket, oldest first. They may be the only copy of a commit, so none is ever deleted.
+// offloadWhile moves dated files to the bucket, oldest first. needed gets the number of copies that a file's database has.
+// They may be the only copy of a commit, so none is ever deleted.
 func (o *Owner) offloadWhile(ctx context.Context, needed func(kept int) bool) error {
 	if !o.MayOffload() {
 		return nil
@@ -205,14 +206,22 @@ func (o *Owner) offloadWhile(ctx context.Context, needed func(kept int) bool) er
 	kept := o.keptFiles()
 	delete(kept, layout.ReplicatedLabel)
 	delete(kept, layout.ModifiedLabel)
-	for i, label := range slices.Sorted(maps.Keys(kept)) {
-		if !needed(len(kept) - i) {
-			break
+	copies := map[string]int{}
+	for label, paths := range kept {
+		for _, path := range paths {
+			copies[strings.TrimSuffix(path, label)]++
 		}
+	}
+	for _, label := range slices.Sorted(maps.Keys(kept)) {
 		for _, path := range kept[label] {
+			database := strings.TrimSuffix(path, label)
+			if !needed(copies[database]) {
+				continue
+			}
 			if err := o.offload(ctx, path); err != nil {
 				return err
 			}
+			copies[database]--
 		}
 	}
 	return nil

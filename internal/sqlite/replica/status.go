@@ -210,6 +210,9 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 		primary.Role, beat.State = roleUnknown, Stopped
 	}
 	r := Assess(e, beat, others)
+	if primary.Role == roleUnknown {
+		r.Reason = "the primary is down, or cannot reach the bucket"
+	}
 	if r.Ready && !s.Restorable { // a promotion may still work, but nothing proves it
 		r.Ready, r.Reason = false, "the replica cannot be restored"
 	}

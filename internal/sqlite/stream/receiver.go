@@ -86,6 +86,23 @@ func (r *Receiver) Start(ctx context.Context) {
 	}
 }
 
+// Resume continues the last session, if its log was not retired. That needs no bucket. It begins no other session.
+func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) error {
+	ticket, found := commitlog.ReadTicket(r.Dir)
+	if r.stop != nil || !found {
+		return nil
+	}
+	log, last, err := commitlog.Reopen(r.Dir, ticket.Log)
+	if err != nil {
+		return err
+	}
+	r.log, r.last, r.secret = log, last, ticket.Secret
+	primary := &replica.Link{Addresses: ticket.Addresses, Key: ticket.Key}
+	r.Peer = Peer{Dial: dial, Node: node, Primary: func() *replica.Link { return primary }, Rank: func() Rank { return CannotStream }}
+	r.Start(ctx)
+	return nil
+}
+
 // Fence returns once the standby confirms no commit and renews no lease. Its log no longer changes.
 func (r *Receiver) Fence() State {
 	if r.stop != nil {
@@ -107,7 +124,10 @@ func (r *Receiver) Retire() error {
 	if mutation.RetiredLogIsResumed.Active() {
 		return nil
 	}
-	return r.removeTicket()
+	if err := commitlog.RemoveTicket(r.Dir); err != nil {
+		return fmt.Errorf("end the session with the primary: %w", err)
+	}
+	return nil
 }
 
 // Discard deletes the log of a host that has become the primary.
@@ -174,7 +194,7 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 			return "", err
 		}
 		r.secret = w.Secret
-		_ = r.saveTicket(primary) // otherwise a restart needs the bucket
+		_ = commitlog.Ticket{Addresses: primary.Addresses, Key: primary.Key, Log: w.Log, Secret: w.Secret}.Save(r.Dir) // otherwise a restart needs the bucket
 	}
 	r.update(func(s *State) { s.Spare, s.Err = "", nil })
 	return "", r.receive(conn, from)
