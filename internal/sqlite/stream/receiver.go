@@ -89,7 +89,7 @@ func (r *Receiver) Start(ctx context.Context) {
 // Resume continues the last session, if its log was not retired. That needs no bucket. It begins no other session.
 func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) error {
 	ticket, found := commitlog.ReadTicket(r.Dir)
-	if r.stop != nil || !found {
+	if r.stop != nil || !found || ticket.Log != r.State().Log {
 		return nil
 	}
 	log, last, err := commitlog.Reopen(r.Dir, ticket.Log)
