@@ -230,6 +230,9 @@ func TestStandbyThatIsBehindNeedsAPerson(t *testing.T) {
 
 func TestBusyPrimaryStays(t *testing.T) {
 	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		if seed/2%2 == 1 {
+			route(stall, primary)
+		}
 		for range 4 {
 			until := time.Now().Add(w.upTo(4500 * time.Millisecond))
 			w.do(func() { primary.frozen = until })

@@ -38,7 +38,7 @@ func (n *Host) SendReports(ctx context.Context) {
 		h, r := n.CurrentHealth(), n.Identity()
 		r.Role, r.Position, r.Lag = h.Role, replica.Position{Epoch: h.Epoch, TXID: h.TXID}, h.Lag
 		if h.Role != replica.RolePrimary {
-			r.Blocker, r.Spare, r.Newcomer = h.FailoverReason, h.Spare, n.isNewcomer()
+			r.Blocker, r.Spare, r.Newcomer = h.FailoverReason, h.Spare, n.IsNewcomer()
 		}
 		changed := r.Role != last.Role || r.Epoch != last.Epoch || r.Newcomer != last.Newcomer || (r.Blocker == "") != (last.Blocker == "")
 		if due := h.Role != replica.RolePrimary && time.Since(sent) > n.Timing().Report-ReportPoll/2; n.Joined.Load() && (changed || due) {

@@ -40,13 +40,13 @@ func (n *Host) ReadSuccession(ctx context.Context, writer *replica.Epoch, beat r
 // Candidate describes this host as a successor of the writer.
 func (n *Host) Candidate(writer *replica.Epoch) failover.Candidate {
 	return failover.Candidate{
-		Owner: n.Dir.Owner, Log: n.Receiver.State().Log, Newcomer: n.isNewcomer(), Async: n.Async,
+		Owner: n.Dir.Owner, Log: n.Receiver.State().Log, Newcomer: n.IsNewcomer(), Async: n.Async,
 		Consent: n.ConsentAfter != nil && n.ConsentAfter.Number == writer.Number,
 	}
 }
 
-// isNewcomer reports whether neither the bucket nor the link has shown a running primary to a host that started empty.
-func (n *Host) isNewcomer() bool { return n.Newcomer.Load() && !n.Receiver.State().Met }
+// IsNewcomer reports whether neither the bucket nor the link has shown a running primary to a host that started empty.
+func (n *Host) IsNewcomer() bool { return n.Newcomer.Load() && !n.Receiver.State().Met }
 
 // OpenLog returns the log of the recorded standby, from this host's disk or from the bucket. It is nil if neither has it.
 func (n *Host) OpenLog(ctx context.Context, s failover.Succession) (*commitlog.Contents, error) {

@@ -93,7 +93,11 @@ func (s *Standby) prepareFailover(ctx context.Context, h replica.History) error 
 		return err
 	}
 	due := s.Observer.Due(h)
-	switch streamed := s.Clock()-s.Receiver.State().Heard < 3*failover.PingPeriod; {
+	patience := 3 * failover.PingPeriod
+	if right == failover.HasLog && !s.suspects.Load() { // a primary without the bucket gets as long on the link as any other
+		patience = s.FenceAfter
+	}
+	switch streamed := s.Clock()-s.Receiver.State().Heard < patience; {
 	case right == failover.NoRight, streamed && succession.Beat.State != replica.Stopped:
 		return errNotDue
 	case right == failover.HasLog && s.suspects.Load() && h.Newest.Number == succession.Writer.Number:

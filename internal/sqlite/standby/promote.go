@@ -151,7 +151,7 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 	if err != nil {
 		return nil, result, fmt.Errorf("%w. This host stays a standby, and an old primary that is still running resumes by itself", err)
 	}
-	if s.Newcomer.Load() { // it has replaced that host, which reports again if it comes back after all
+	if s.IsNewcomer() { // it has replaced that host, which reports again if it comes back after all
 		go func() { _ = s.Replica.ForgetHost(ctx, h.Current.Node) }()
 	}
 	return e, result, nil
