@@ -136,6 +136,22 @@ func TestPrimaryThatReceivesNothingIsReplaced(t *testing.T) {
 	})
 }
 
+func TestHostsMeetAgainBesideABucketThatRefusesWrites(t *testing.T) {
+	each(t, seeds(2, 50), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		route(faults[3], w.hosts...)
+		time.Sleep(w.upTo(10 * time.Second))
+		cutLink(primary)
+		time.Sleep(15 * time.Second)
+		routePeers(healthy, primary)
+		if gap := w.longestGap(20 * time.Second); gap > 5*time.Second {
+			t.Errorf("seed %d: no commit for %s", seed, gap)
+		}
+		w.heal()
+		time.Sleep(40 * time.Second)
+		w.requireStarts(t, seed, 1)
+	})
+}
+
 func TestStandbyRestartsInABucketOutage(t *testing.T) {
 	for _, s := range []setup{{}, withDirectory} {
 		eachWith(t, seeds(4, 100), s, func(t *testing.T, seed uint64, w *world, primary *simHost) {

@@ -125,6 +125,9 @@ func (s *Standby) tendSilence(ctx context.Context) error {
 	if err != nil || right != failover.HasLog || s.stored == state.Log || s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil {
 		return err
 	}
+	if err := s.probeWrites(ctx); err != nil || s.HearsPrimary() { // a retired log can no longer keep the primary running
+		return err
+	}
 	defer s.Receiver.Start(ctx)
 	if err := s.Receiver.Retire(); err != nil {
 		return err
@@ -139,6 +142,15 @@ func (s *Standby) tendSilence(ctx context.Context) error {
 	}
 	s.stored = log.ID
 	s.Log.Warn("the primary is gone, so its last commits were stored in the bucket for whichever host takes over", "primary", succession.Writer.Host)
+	return nil
+}
+
+func (s *Standby) probeWrites(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, replica.RequestTimeout)
+	defer cancel()
+	if err := s.Replica.Probe(ctx, s.Dir.Node+"-0"); err != nil {
+		return fmt.Errorf("write to the bucket: %w", err)
+	}
 	return nil
 }
 
