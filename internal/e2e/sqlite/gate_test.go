@@ -386,7 +386,11 @@ func TestEmptyDiskRestoresByItselfOnlyOnALoneHost(t *testing.T) {
 				s.host().replicate(idleApplication).healthy().has("a ")
 				return
 			}
-			s.host().follow().isSynchronous().kill()
+			b := s.host().follow().isSynchronous()
+			s.await("a report that the standby has met the primary", func() bool {
+				return exec.CommandContext(t.Context(), "grep", "-rq", "newcomer", filepath.Join(s.dir, "holdfast/hosts")).Run() != nil
+			})
+			b.kill()
 			a.logged(givesUpLog)
 			a.kill()
 			s.host().once(4, "other hosts have run this database")

@@ -182,8 +182,10 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 			first.paused.Store(false)
 			f.launch(a).logged(copied) // a restart continues the copy
 			a.stop()
-			f.launch(a).logged("deleted expired")
-			a.stop()
+			if !strings.Contains(a.output(), "deleted expired") { // that run may have come to it
+				f.launch(a).logged("deleted expired")
+				a.stop()
+			}
 			if s := a.status(); s.Epochs != 1 {
 				t.Errorf("%d epochs are left", s.Epochs)
 			}

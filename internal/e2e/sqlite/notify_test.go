@@ -207,12 +207,17 @@ func TestNotifyOfABucketOutageOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet("app.db")
 			r := f.notifying("")
-			f.start(3)
+			a := f.add()
+			if !linked { // a standby that has heard the primary would also tell of its silence
+				f.flags = append(f.flags, "--async")
+				a.wire.cut()
+			}
+			f.launch(a).healthy()
+			f.launch(f.add())
+			f.launch(f.add())
+			f.ready()
 			r.pinged()
 			f.outage(0, func() {
-				if !linked {
-					defer f.cutLinks()()
-				}
 				r.hears("firing " + kind)
 				time.Sleep(2 * notify.Interval)
 			})

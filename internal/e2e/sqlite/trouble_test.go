@@ -208,11 +208,13 @@ func TestEmptiedPrefix(t *testing.T) {
 	for _, entry := range entries {
 		f.check(os.Rename(filepath.Join(f.dir, entry.Name()), filepath.Join(t.TempDir(), entry.Name())))
 	}
-	a.answers("/health", 503, "no_role").run(3, "the prefix was emptied", "status", f.url)
+	a.answers("/health", 503, "not_restorable").run(3, "the prefix was emptied", "status", f.url)
+	f.commit() // the standby renews the lease
+	a.undisturbed()
 
 	// The manual's steps lose nothing.
 	b.stop()
-	a.stop()
+	a.answers("/health", 503, "no_role").stop()
 	f.url += "2"
 	a.once(0, "", "--force")
 	f.check(os.Rename(filepath.Dir(b.db), filepath.Dir(b.db)+".old"))
