@@ -35,14 +35,27 @@ The exit code is that of COMMAND. If the host stops being the primary meanwhile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			command := exec.CommandContext(context.WithoutCancel(cmd.Context()), args[1], args[2:]...)
 			command.Stdin, command.Stdout, command.Stderr = env.Stdin, env.Stdout, env.Stderr
-			signals := make(chan os.Signal, 1)
-			signal.Notify(signals, syscall.SIGTERM, syscall.SIGHUP)
-			if !isTerminal(env.Stdin) { // a terminal sends it to the command too
-				signal.Notify(signals, syscall.SIGINT)
-			}
-			defer signal.Stop(signals)
+			signals, stop := forwardedSignals(isTerminal(env.Stdin))
+			defer stop()
 			return execResult(env, args[0], sqlite.Exec(cmd.Context(), args[0], command, signals))
 		},
+	}
+}
+
+// forwardedSignals returns the signals for a command. That inherits each signal which this process ignores.
+func forwardedSignals(onTerminal bool) (signals <-chan os.Signal, stop func()) {
+	forwarded, dropped := make(chan os.Signal, 8), make(chan os.Signal, 1)
+	signal.Notify(forwarded, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2)
+	signal.Notify(dropped, syscall.SIGPIPE, syscall.SIGQUIT)
+	if !signal.Ignored(syscall.SIGHUP) { // as nohup has it
+		signal.Notify(forwarded, syscall.SIGHUP)
+	}
+	if !onTerminal { // a terminal sends these to the command too
+		signal.Notify(forwarded, syscall.SIGINT, syscall.SIGQUIT)
+	}
+	return forwarded, func() {
+		signal.Stop(forwarded)
+		signal.Stop(dropped)
 	}
 }
 
