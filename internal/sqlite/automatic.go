@@ -80,16 +80,6 @@ func (n *node) runAutomatic(ctx context.Context) error {
 	}
 }
 
-// resumeSession lets a standby that has restarted keep its primary running while the bucket is down.
-func (n *node) resumeSession(ctx context.Context) {
-	if n.Dir.Role != replica.RoleStandby {
-		return
-	}
-	if err := n.Receiver.Resume(ctx, n.Dial, n.Dir.Node); err != nil {
-		n.Log.Warn("cannot continue the commit log, so the primary needs the bucket to go on", "error", err)
-	}
-}
-
 // obstacle returns why a host has no role, or nil if it has only met a handover, which the next attempt follows.
 func obstacle(err, last error) error {
 	for _, handover := range []error{host.ErrRunning, host.ErrChanged, replica.ErrClaimLost} {

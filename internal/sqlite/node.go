@@ -231,4 +231,9 @@ func (n *node) reportStartedWithRole(ctx context.Context) {
 	n.reportStarted()
 }
 
-func (n *node) follow(ctx context.Context) error { return standby.Run(ctx, n.Host, n.promotions) }
+func (n *node) follow(ctx context.Context) error {
+	if !n.Automatic && n.resumeSession(ctx) {
+		n.awaitBucketWhileNeeded(ctx)
+	}
+	return standby.Run(ctx, n.Host, n.promotions)
+}

@@ -112,3 +112,26 @@ func (n *node) requireRightToRestore(ctx context.Context, h replica.History) err
 		return errkind.Refuse("other hosts have run this database, and %s on a host that runs `holdfast sqlite follow`", n.ExplainLoss(s))
 	})
 }
+
+// resumeSession lets a standby that has restarted keep its primary running while the bucket is down.
+func (n *node) resumeSession(ctx context.Context) bool {
+	if n.Dir.Role != replica.RoleStandby {
+		return false
+	}
+	resumed, err := n.Receiver.Resume(ctx, n.Dial, n.Dir.Node)
+	if err != nil {
+		n.Log.Warn("cannot continue the commit log, so the primary needs the bucket to go on", "error", err)
+	}
+	return resumed
+}
+
+// awaitBucketWhileNeeded keeps `follow` from exiting for want of the bucket while commits wait for it.
+func (n *node) awaitBucketWhileNeeded(ctx context.Context) {
+	for {
+		_, err := n.Replica.History(ctx)
+		n.ReportWaiting(err)
+		if err == nil || !wait.Sleep(ctx, time.Second) || !n.Receiver.State().Named {
+			return
+		}
+	}
+}

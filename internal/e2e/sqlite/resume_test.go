@@ -1,6 +1,9 @@
 package sqlite
 
 import (
+	"fmt"
+	"net/http"
+	"syscall"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -23,4 +26,40 @@ func TestStandbyRestartsInABucketOutage(t *testing.T) {
 		a.kill()
 	})
 	f.holds(f.primary(a), f.commits())
+}
+
+func TestFollowerRestartsInABucketOutage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a, b := onS3(t, s3test.Start).pair()
+	a.disconnect()
+	b.disconnect()
+	b.stop()
+	a.answers("/primary", http.StatusServiceUnavailable, "neither the bucket nor the standby")
+	b.follow(b.writer())
+	a.writes()
+	a.answers("/primary", http.StatusOK, "")
+	b.answers("/health", http.StatusServiceUnavailable, "no_role")
+	a.writes()
+	a.kill()
+	b.reconnect()
+	b.startsAsStandby()
+	b.promote()
+	b.hasAllOf(a)
+}
+
+func TestExecKeepsTheSignalsOfItsCaller(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a := onDirectory(t).host()
+	a.replicate(idleApplication).healthy()
+	cmd := a.command(t.Context(), "exec", a.db, "--", "grep", "SigIgn", "/proc/self/status")
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `trap '' HUP; exec "$@"`, "sh", cmd.Path}, cmd.Args[1:]...)
+	out, err := cmd.CombinedOutput()
+	a.check(err)
+	var ignored uint64
+	_, err = fmt.Sscanf(string(out), "SigIgn: %x", &ignored)
+	a.check(err)
+	if ignored&(1<<(syscall.SIGHUP-1)) == 0 || ignored&(1<<(syscall.SIGPIPE-1)) != 0 {
+		t.Errorf("under nohup, the command has %s", out)
+	}
+	a.run(9, "", "exec", a.db, "--", "sh", "-c", `trap 'exit 9' USR1; kill -USR1 $PPID; while sleep 0.1; do :; done`)
 }

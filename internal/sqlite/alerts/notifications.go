@@ -43,7 +43,7 @@ type Source struct {
 
 	Health       func() health.Health
 	Joined       func() bool // the bucket holds this host's database
-	HearsPrimary func() bool // the primary has just asked for a promise
+	HearsPrimary func() bool // the primary has just been heard on the link
 	HeardPrimary func() bool // it has done so at some time
 }
 

@@ -75,7 +75,7 @@ func (s situation) faults() (all []notify.Fault) {
 		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
 		case a.Name == replica.AlarmNotify, rules[a.Name].Action == "": // or of a later release, whose host tells it
 		case a.Name == replica.AlarmStandby && s.cutOff() && s.askedOnce && !s.asked:
-			all = append(all, newFault(replica.AlarmNoPrimary, h.Primary, byBucket, "the primary has gone silent while the bucket is unreachable: no standby can take over, and the commits since the outage began may be only on its disk"))
+			all = append(all, newFault(replica.AlarmNoPrimary, h.Primary, byBucket, "the primary has gone silent while the bucket is unreachable: no standby can take over until the bucket is back, and the commits since the outage began are in no backup"))
 		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
 		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
 		case h.Has(replica.AlarmApplication) && a.Name == replica.AlarmNoPrimary: // between two runs

@@ -16,6 +16,8 @@ const (
 	silenceLimit = 400 * time.Millisecond
 	// flushLimit is how long a standby that answers pings may flush nothing while a record waits.
 	flushLimit = 1200 * time.Millisecond
+	// stallLimit is longer than it takes to give a standby up, unless the bucket fails too.
+	stallLimit = 3 * time.Second
 )
 
 // LinkLease is the time for which an answer of the standby lets the application run, if it may be paused.
@@ -133,6 +135,9 @@ func (q *Quorum) Protect(protected bool) {
 func (q *Quorum) GivingUp() bool {
 	return q.standby.Log != "" && (q.broken || q.silent > silenceLimit || q.stuck > flushLimit)
 }
+
+// Stalled reports whether commits wait for a standby that neither answers nor can be given up.
+func (q *Quorum) Stalled() bool { return q.possible.current && max(q.silent, q.stuck) > stallLimit }
 
 func (q *Quorum) endIfNeverNamed() {
 	if q.GivingUp() && !q.possible.named && !q.possible.current {

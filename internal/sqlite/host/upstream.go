@@ -89,8 +89,8 @@ func (n *Host) amendStarting(h *health.Health) {
 	}
 }
 
-// HearsPrimary reports whether a primary keeps sending on the link, which shows that it runs.
+// HearsPrimary reports whether a primary keeps sending on the link, or answering a spare, which shows that it runs.
 func (n *Host) HearsPrimary() bool {
 	s := n.Receiver.State()
-	return s.Met && n.Clock()-s.Heard < failover.MinLease/2
+	return s.Met && n.Clock()-max(s.Heard, s.Greeted) < failover.MinLease/2
 }

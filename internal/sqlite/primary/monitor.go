@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -358,6 +359,11 @@ func (m *Monitor) health() health.Health {
 	h := m.healthAt(now)
 	m.files.amend(&h, now)
 	m.p.service.State(now).Amend(&h)
+	if h.Writable && !m.p.isMember() && m.p.sender.Stalled() { // without a lease, the application is not paused
+		h.Writable = false
+		h.Alarms = slices.DeleteFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmBucket || a.Name == replica.AlarmWriteLock })
+		h.Raise(replica.AlarmBucket, errors.New("commits wait, because neither the bucket nor the standby answers: bring either back"))
+	}
 	return h
 }
 

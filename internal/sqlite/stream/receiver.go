@@ -31,6 +31,7 @@ const (
 type State struct {
 	Log     string           // the ID of its commit log, if it has one
 	Heard   failover.Instant // the last message in that log's session, or the start of this process
+	Greeted failover.Instant // the last answer to a new connection
 	Met     bool             // a primary has answered this process
 	Named   bool             // the connected primary says that the bucket names this standby
 	Current bool             // as the current one
@@ -87,20 +88,20 @@ func (r *Receiver) Start(ctx context.Context) {
 }
 
 // Resume continues the last session, if its log was not retired. That needs no bucket. It begins no other session.
-func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) error {
+func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) (resumed bool, err error) {
 	ticket, found := commitlog.ReadTicket(r.Dir)
 	if r.stop != nil || !found || ticket.Log != r.State().Log {
-		return nil
+		return false, nil
 	}
 	log, last, err := commitlog.Reopen(r.Dir, ticket.Log)
 	if err != nil {
-		return err
+		return false, err
 	}
 	r.log, r.last, r.secret = log, last, ticket.Secret
 	primary := &replica.Link{Addresses: ticket.Addresses, Key: ticket.Key}
 	r.Peer = Peer{Dial: dial, Node: node, Primary: func() *replica.Link { return primary }, Rank: func() Rank { return CannotStream }}
 	r.Start(ctx)
-	return nil
+	return true, nil
 }
 
 // Fence returns once the standby confirms no commit and renews no lease. Its log no longer changes.
@@ -180,7 +181,7 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 	if err != nil {
 		return "", fmt.Errorf("the primary does not answer on the link: %w", err)
 	}
-	r.update(func(s *State) { s.Met = true })
+	r.update(func(s *State) { s.Met, s.Greeted = true, r.Clock() })
 	switch {
 	case w.Refused != "":
 		return "", fmt.Errorf("the primary refuses the link: %s", w.Refused)

@@ -235,6 +235,12 @@ func (s *Sender) HasCurrentStandby() (current bool) {
 	return current
 }
 
+// Stalled is failover.Quorum.Stalled.
+func (s *Sender) Stalled() (stalled bool) {
+	s.read(func() { stalled = s.quorum.Stalled() })
+	return stalled
+}
+
 func (s *Sender) tick() {
 	s.update(func() {
 		s.quorum.Tick()
