@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -143,9 +144,19 @@ func TestRecoverFromAnEmptiedPrefix(t *testing.T) {
 			f.replicated()
 			entries, _ := filepath.Glob(filepath.Join(f.dir, "*"))
 			f.moveAway(entries...)
-			a.answers("/health", 503, "no_role")
+			a.answers("/health", 503, "not_restorable")
 
-			stopInOrder(order(hosts))
+			for _, h := range order(hosts) {
+				switch {
+				case h == b:
+					b.stop()
+				case name == "standby first":
+					a.answers("/health", 503, "no_role").stop()
+				default: // its standby has kept it running
+					f.check(a.cmd.Process.Signal(syscall.SIGTERM))
+					a.exits(3, "may be only in")
+				}
+			}
 			commits := f.commits()
 			f.url += "2"
 			a.run(0, "", "replicate", a.db, f.url, "--force", "--exec", "true")

@@ -98,7 +98,8 @@ func TestRetireTheLastStandby(t *testing.T) {
 			f.check(os.Remove(filepath.Join(f.dir, "holdfast/hosts", h.Node+".json")))
 		}
 	}
-	hosts[0].answers("/health", 200, `"alarms":[]`).run(0, "Healthy", "status", f.url)
+	hosts[0].answers("/health", 200, `"alarms":[]`)
+	f.await("a healthy status", func() bool { return hosts[0].status().Healthy }) // the longer lease begins a new epoch
 }
 
 func TestNewDatabaseOnAFormerPrimaryIsToldDespiteARestart(t *testing.T) {
