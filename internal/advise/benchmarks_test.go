@@ -17,6 +17,7 @@ func TestFiguresMatchTheBenchmarks(t *testing.T) {
 	for _, pattern := range []string{
 		fmt.Sprintf(`every server \| holdfast \|.*–%.2f\)`, holdfastCluster(Needs{}).downtime.Ms/second),
 		fmt.Sprintf(`When all hosts were lost.* %.0f ms at worst`, holdfastCluster(Needs{}).siteLoss.Ms),
+		fmt.Sprintf(`sqlite-standby.yaml.* at worst %.2f s`, sqliteFailoverMs/second),
 		fmt.Sprintf(`holdfast chart \|.* %.1f s \|`, holdfastCluster(Needs{Kubernetes: true}).downtime.Ms/second),
 		fmt.Sprintf(`Patroni, default timers \|.*–%.1f\)`, patroniCluster(Needs{}).downtime.Ms/second),
 		fmt.Sprintf(`, shortest timers \|.*–%.1f\)`, patroniCluster(Needs{MaxDowntimeMs: &limit}).downtime.Ms/second),
