@@ -71,7 +71,7 @@ func TestBucketOutage(t *testing.T) {
 			return true
 		})
 	})
-	b.answers("/health", 503, "no_primary").run(3, "no heartbeat", "status", s.url)
+	b.answers("/health", 503, "runs, but its heartbeats do not reach the bucket").run(3, "no heartbeat", "status", s.url)
 	close(release)
 	b.receives(a.healthy().writes())
 }
