@@ -32,6 +32,7 @@ func TestDeployDownloadsLittle(t *testing.T) {
 		t.Run(layout, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet(files...)
 			hosts := f.startLarge(3, megabytes)
+			time.Sleep(12 * time.Second) // in its first seconds, a primary reads its whole database back from the bucket
 			f.replicated()
 			old, inodes, restores := hosts[0], f.statFiles(), map[*host]int{}
 			for _, h := range hosts[1:] {
