@@ -25,8 +25,6 @@ const (
 	takeoverWait = 2 * time.Second
 )
 
-var errCopied = errors.New("the state directory is a copy of the primary's")
-
 // Run takes whichever role is free, and changes it by itself: it is the primary, or a standby
 // that replaces a dead primary. It needs Exec and FenceAfter. It returns when ctx ends, when
 // the application exits, or after an error that waiting cannot fix.
@@ -162,7 +160,7 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 		return err
 	}
 	if h, err := n.Replica.History(ctx); copied && err == nil && h.Current != nil && h.Current.Node == n.Dir.Node {
-		return errCopied
+		return host.ErrCopied
 	}
 	return nil
 }
@@ -188,6 +186,6 @@ func (n *node) permanent(err error) bool {
 	if is(host.ErrRunning) {
 		return false
 	}
-	return slices.ContainsFunc([]error{errkind.ErrRefused, errkind.ErrInvalid, errCopied, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
+	return slices.ContainsFunc([]error{errkind.ErrRefused, errkind.ErrInvalid, host.ErrCopied, replica.ErrFormat, dbfile.ErrNotDatabase, dbfile.ErrCorrupt}, is) ||
 		!n.contacted && (is(bucket.ErrDenied) || is(bucket.ErrNoBucket))
 }

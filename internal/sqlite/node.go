@@ -96,7 +96,7 @@ func Follow(ctx context.Context, o Options) error {
 func run(ctx context.Context, o Options, role func(*node) error) error {
 	keepState := func(n *node) error {
 		err := role(n)
-		if o.inherited = n.Dir.State; errors.Is(err, errCopied) {
+		if o.inherited = n.Dir.State; errors.Is(err, host.ErrCopied) {
 			o.inherited.Node = rand.Text()
 		} else if errors.Is(err, statedir.ErrLost) && wait.Sleep(ctx, time.Second) { // a script may be about to put a directory there
 			_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)
@@ -105,7 +105,7 @@ func run(ctx context.Context, o Options, role func(*node) error) error {
 	}
 	for {
 		err := eitherLayout(o, func(o Options) error { return runLocked(ctx, o, keepState) })
-		if !errors.Is(err, statedir.ErrLost) && !errors.Is(err, errCopied) {
+		if !errors.Is(err, statedir.ErrLost) && !errors.Is(err, host.ErrCopied) {
 			return err
 		}
 		o.Log.Warn("starting again", "reason", err)

@@ -3,6 +3,8 @@ package sqlite
 import (
 	"fmt"
 	"net/http"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -62,4 +64,19 @@ func TestExecKeepsTheSignalsOfItsCaller(t *testing.T) {
 		t.Errorf("under nohup, the command has %s", out)
 	}
 	a.run(9, "", "exec", a.db, "--", "sh", "-c", `trap 'exit 9' USR1; kill -USR1 $PPID; while sleep 0.1; do :; done`)
+}
+
+func TestCloneOfAStandbyBecomesASpare(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db").idle()
+	hosts := f.start(2)
+	a, b, clone := hosts[0], hosts[1], f.add()
+	f.copyFiles(filepath.Dir(b.db)+"/.", filepath.Dir(clone.db))
+	f.launch(clone).logged("a copy of another host's")
+	f.ready()
+	if f.standby() != b || strings.Contains(a.output(), givesUpLog) {
+		t.Error("the clone has disturbed the standby")
+	}
+	a.kill()
+	f.primary(a)
 }

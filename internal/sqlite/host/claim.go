@@ -20,6 +20,9 @@ var (
 	ErrChanged    = errors.New("another primary was active during the start: try again")
 )
 
+// ErrCopied makes a host start again with a new node ID.
+var ErrCopied = errors.New("the state directory is a copy of another host's")
+
 // DefaultStopTimeout is the time from SIGTERM to SIGKILL.
 const DefaultStopTimeout = 10 * time.Second
 

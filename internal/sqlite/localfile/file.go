@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -123,12 +124,38 @@ func (d *File) install(file string) error {
 			return err
 		}
 	}
+	if err := d.giveToHomeOwner(file); err != nil {
+		return fmt.Errorf("set the owner of %s: %w", d.Path, err)
+	}
 	if !layout.Exists(d.Path) {
 		if err := d.MoveAside(); err != nil {
 			return err
 		}
 	}
 	return renameNew(file, d.Path)
+}
+
+func (d *File) giveToHomeOwner(file string) error {
+	var owner unix.Stat_t
+	if err := unix.Stat(d.Home, &owner); err != nil || os.Geteuid() != 0 || owner.Uid == 0 || d.isCatalog() {
+		return err
+	}
+	home, err := os.OpenRoot(d.Home) // that user's links must not lead elsewhere
+	if err != nil {
+		return err
+	}
+	defer func() { _ = home.Close() }()
+	paths := []string{file}
+	for dir := filepath.Dir(d.Path); len(dir) > len(filepath.Clean(d.Home)); dir = filepath.Dir(dir) {
+		paths = append(paths, dir)
+	}
+	for _, path := range paths {
+		name, _ := filepath.Rel(d.Home, path) // both are absolute
+		if info, err := home.Lstat(name); err == nil && info.Sys().(*syscall.Stat_t).Uid == 0 {
+			_ = home.Lchown(name, int(owner.Uid), int(owner.Gid)) // root in a container or on NFS may lack the right
+		}
+	}
+	return nil
 }
 
 // renameNew renames a file durably, and fails if the target exists.

@@ -69,6 +69,7 @@ func (m *Monitor) watchFitness(ctx, renewals context.Context, endRenewals func()
 		if leaving && hung {
 			m.p.Lease.ForbidPause()
 			endRenewals()
+			m.p.sender.Disconnect()
 		}
 	})
 }

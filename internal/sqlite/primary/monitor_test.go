@@ -55,12 +55,14 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	_, err = p.keeper.Enter(t.Context(), e, false, func() replica.Heartbeat { return replica.Heartbeat{} })
 	check(t, err)
 
+	p.sender.Start(nil)
 	m := newMonitor(p, e, 0, nil)
 	stop := routine.Background(context.Background(), m.run)
 	defer func() {
 		fifo, err := os.OpenFile(n.Path+"-shm", os.O_RDWR, 0)
 		check(t, errors.Join(err, os.Remove(n.Path+"-shm")))
 		stop()
+		eventually(t, "the blocked check ends", func() bool { return !errors.Is(p.writer.Check(m), host.ErrDiskHung) })
 		p.writer.Close()
 		_ = fifo.Close()
 	}()
@@ -77,6 +79,9 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	}
 	m.update(func() { m.state = replica.Stopping })
 	eventually(t, "a primary that cannot finish its shutdown lets the lease end", func() bool { return n.Clock() > p.Lease.Terms().Until })
+	if p.sender.Admitting().Err() == nil {
+		t.Error("it keeps its link, so the standby does not take over")
+	}
 }
 
 // An upload of the killed Litestream may arrive after the next epoch's parent was fixed.

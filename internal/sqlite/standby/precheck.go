@@ -31,6 +31,11 @@ func (s *Standby) preparePromotion(ctx context.Context, request Request) (h repl
 		defer cancel()
 		defer context.AfterFunc(request.Caller, cancel)()
 	}
+	if request.automatic && s.attempts > 0 { // otherwise the claim may wait for the bucket, and arrive when the primary is back
+		if err := s.probeWrites(ctx); err != nil {
+			return h, err
+		}
+	}
 	if request.automatic {
 		err = s.verifyOnce(ctx)
 	} else {

@@ -123,6 +123,9 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 		if s.record(began, err); errors.Is(n.Disk.Writable(), statedir.ErrLost) {
 			return statedir.ErrLost
 		}
+		if n.Receiver.State().Copied {
+			return host.ErrCopied
+		}
 		s.assess(ctx)
 		pause := n.Interval - time.Since(began)
 		if err != nil {

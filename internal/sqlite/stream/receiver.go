@@ -25,6 +25,8 @@ const (
 	dialLimit = 2 * time.Second
 	// sparePause is the time between two attempts of a standby that the primary does not need or accept.
 	sparePause = time.Second
+	// twinAnswers in a row show that the other process with this node's ID is not one that has just ended.
+	twinAnswers = 20
 )
 
 // State is what a standby knows about its link.
@@ -35,6 +37,7 @@ type State struct {
 	Met     bool             // a primary has answered this process
 	Named   bool             // the connected primary says that the bucket names this standby
 	Current bool             // as the current one
+	Copied  bool             // another running standby has this one's state directory
 	Spare   string           // why the primary does not need it
 	Err     error            // why the last attempt to connect has failed
 }
@@ -56,6 +59,7 @@ type Receiver struct {
 	stop   func()         // nil while it is fenced
 	log    *commitlog.Log // nil unless it can be continued
 	last   uint64         // in log
+	twins  int            // answers in a row that have named one
 	secret string         // of its session
 
 	mu    sync.Mutex
@@ -182,6 +186,10 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 		return "", fmt.Errorf("the primary does not answer on the link: %w", err)
 	}
 	r.update(func(s *State) { s.Met, s.Greeted = true, r.Clock() })
+	if w.Twin {
+		return "", r.noteTwin()
+	}
+	r.twins = 0
 	switch {
 	case w.Refused != "":
 		return "", fmt.Errorf("the primary refuses the link: %s", w.Refused)
@@ -199,6 +207,19 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 	}
 	r.update(func(s *State) { s.Spare, s.Err = "", nil })
 	return "", r.receive(conn, from)
+}
+
+// noteTwin deletes a log that was copied, because it lacks what the original has received since.
+func (r *Receiver) noteTwin() error {
+	r.twins++
+	if r.twins < twinAnswers {
+		return nil
+	}
+	if err := r.replaceLog(""); err != nil {
+		return err
+	}
+	r.update(func(s *State) { s.Copied = true })
+	return nil
 }
 
 func greet(conn net.Conn, from *bufio.Reader, h hello, deadline time.Time) (welcome, error) {

@@ -118,10 +118,15 @@ func (s *Sender) spawn(job func()) {
 	})
 }
 
-// Close disconnects the standby, and leaves the record in the bucket as it is.
-func (s *Sender) Close() {
+// Disconnect ends the link, so that the standby may take over. It leaves the record in the bucket as it is, and waits for no disk.
+func (s *Sender) Disconnect() {
 	s.Stop()
 	s.update(func() { s.end() })
+}
+
+// Close is Disconnect, and returns once the files are no longer read.
+func (s *Sender) Close() {
+	s.Disconnect()
 	s.jobs.Wait()
 }
 

@@ -46,7 +46,7 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	} else if wantsSession {
 		s.update(func() {
 			if !resumes || s.session.isResumedBy(h) { // the secret proves nothing once its session has ended
-				session = s.admit(conn, h, host, &w)
+				session = s.admit(conn, h, host, key, &w)
 			}
 		})
 		s.recordNow.Send()
@@ -94,7 +94,7 @@ func (s *Session) isResumedBy(h hello) bool {
 }
 
 // admit returns the session that the connection carries, if any, and fills in the welcome. The caller holds s.mu.
-func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session {
+func (s *Sender) admit(conn net.Conn, h hello, host, key string, w *welcome) *Session {
 	session, now := s.session, s.Clock()
 	switch {
 	case s.source == nil:
@@ -111,6 +111,9 @@ func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session
 			s.quorum.Break()
 		}
 		return nil
+	case key != session.key && !s.quorum.GivingUp():
+		w.Twin = true
+		return nil
 	case !session.isResumedBy(h) || h.Last < session.dropped:
 		session.cause = errors.New("it has restarted")
 		s.quorum.Break()
@@ -119,7 +122,8 @@ func (s *Sender) admit(conn net.Conn, h hello, host string, w *welcome) *Session
 	if session.conn != nil {
 		_ = session.conn.Close()
 	}
-	session.conn, session.pingDue, w.Log, w.Secret = conn, true, session.standby.Log, session.secret
+	session.conn, session.key, session.pingDue = conn, key, true
+	w.Log, w.Secret = session.standby.Log, session.secret
 	return session
 }
 

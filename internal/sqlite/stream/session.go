@@ -41,6 +41,7 @@ type Session struct {
 
 	// Guarded by sender.mu.
 	conn     net.Conn
+	key      string   // of the process at its other end
 	backlog  [][]byte // the records after dropped
 	dropped  uint64
 	bytes    int // in backlog

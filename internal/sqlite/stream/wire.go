@@ -44,6 +44,7 @@ type welcome struct {
 	Log     string `json:"log,omitempty"`     // to continue, or to begin in place of the standby's own
 	Secret  string `json:"secret,omitempty"`  // proves later who has that log
 	Spare   string `json:"spare,omitempty"`   // why the primary does not need this standby's link
+	Twin    bool   `json:"twin,omitempty"`    // another process with this node's ID has the session
 	Refused string `json:"refused,omitempty"` // why it does not accept it
 }
 
