@@ -3,6 +3,7 @@ package sqlite
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -79,4 +80,27 @@ func TestCloneOfAStandbyBecomesASpare(t *testing.T) {
 	}
 	a.kill()
 	f.primary(a)
+}
+
+func TestStandbyFromADiskSnapshotDoesNotTakeOver(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	log, snapshot := b.db+"-holdfast/commits", filepath.Join(t.TempDir(), "commits")
+	f.copyFiles(log, snapshot)
+	before := f.heartbeat().Link.Confirmed
+	f.commitsMore(40)
+	f.await("a heartbeat", func() bool { return f.heartbeat().Link.Confirmed > before+30 })
+	a.isolate()
+	b.isolate()
+	a.kill()
+	powerOn := f.powerCut(b)
+	f.check(os.RemoveAll(log))
+	f.copyFiles(snapshot, log)
+	powerOn()
+	b.logged("lacks commits that it has confirmed")
+	if b.isPrimary() {
+		t.Error("it has taken over")
+	}
 }

@@ -125,6 +125,14 @@ func (c *Contents) Close() {
 	}
 }
 
+// Last returns the sequence number of the last record, or 0.
+func (c *Contents) Last() uint64 {
+	if len(c.entries) == 0 {
+		return 0
+	}
+	return c.entries[len(c.entries)-1].Sequence
+}
+
 // Reader returns the log as one segment.
 func (c *Contents) Reader() io.Reader {
 	parts := []io.Reader{strings.NewReader(magic + c.ID + "\n")}

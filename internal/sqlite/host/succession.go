@@ -50,6 +50,15 @@ func (n *Host) IsNewcomer() bool { return n.Newcomer.Load() && !n.Receiver.State
 
 // OpenLog returns the log of the recorded standby, from this host's disk or from the bucket. It is nil if neither has it.
 func (n *Host) OpenLog(ctx context.Context, s failover.Succession) (*commitlog.Contents, error) {
+	log, err := n.readLog(ctx, s)
+	if link := s.Beat.Link; log != nil && link != nil && link.Standby.Log == log.ID && log.Last() < link.Confirmed {
+		log.Close()
+		return nil, fmt.Errorf("the commit log of %s lacks commits that it has confirmed, as after a return to a disk snapshot", s.Standby.Host)
+	}
+	return log, err
+}
+
+func (n *Host) readLog(ctx context.Context, s failover.Succession) (*commitlog.Contents, error) {
 	id := s.Standby.Log
 	switch {
 	case id != "" && id == n.Receiver.State().Log:

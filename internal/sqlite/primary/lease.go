@@ -84,10 +84,10 @@ func (p *Primary) cannotResume() bool {
 	return damaged || p.Stretch && !p.keeper.Alone() && p.keeper.Fitting() > p.keeper.Lease
 }
 
-// followPause logs a pause, and tells of it once.
+// followPause logs a pause, and tells of it once. One that is not brief also raises an alarm.
 func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	i := alerts.Interruption{Began: time.Now().Add(pause.Began - p.Clock())}
-	p.Log.Warn("paused the application, because the lease could not be renewed", "standby", p.describeLink().Standby.Host, "fence_after", p.keeper.InForce())
+	p.Log.Info("paused the application, because the lease could not be renewed", "standby", p.describeLink().Standby.Host, "fence_after", p.keeper.InForce())
 	p.service.Suspend(true)
 	defer p.service.Suspend(false)
 	told := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran

@@ -368,7 +368,9 @@ func (m *Monitor) health() health.Health {
 }
 
 func (m *Monitor) healthAt(now time.Time) health.Health {
-	paused := m.p.Lease.LastPause().Lasts()
+	pause := m.p.Lease.LastPause()
+	paused := pause.Lasts()
+	longPause := paused && m.p.Clock()-pause.Began > briefPause
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	blocked := m.blockedFor(now) // the commits of that time are unknown
@@ -379,7 +381,7 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 	}
 	timeout := replica.Heartbeat{Period: m.timing.Heartbeat.Seconds()}.Timeout()
 	expected := m.state == replica.Running || m.claimErr != nil || m.beatErr != nil // the heartbeats of a stopping primary end
-	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); (silence > timeout || paused) && expected && !m.p.isMember() {
+	if silence := max(now.Sub(m.confirmed), now.Sub(m.announced)); (silence > timeout || longPause) && expected && !m.p.isMember() {
 		cause := cmp.Or(m.claimErr, m.beatErr, errors.New("the bucket does not answer"))
 		if paused && m.state == replica.Running {
 			cause = fmt.Errorf("the application is paused until the bucket renews its lease: %w", cause)

@@ -27,6 +27,7 @@ type Link struct {
 	Renewal float64 `json:"renewal_seconds,omitempty"`
 
 	Standby     Standby `json:"standby,omitzero"`      // for display; only the newest record binds
+	Confirmed   uint64  `json:"confirmed,omitempty"`   // that standby has flushed its log at least up to this record
 	Unprotected string  `json:"unprotected,omitempty"` // why the application's commits cannot wait for a standby
 	Ungated     uint64  `json:"ungated_commits,omitempty"`
 }

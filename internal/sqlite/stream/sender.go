@@ -228,6 +228,9 @@ var ErrAsynchronous = errors.New("it runs with --async")
 func (s *Sender) Describe(l *replica.Link) {
 	s.read(func() {
 		l.Standby, l.Ungated, l.Renewal = s.quorum.Stored(), s.ungated, s.LinkLease.Seconds()
+		if s.session != nil && s.session.standby.Log == l.Standby.Log {
+			l.Confirmed = s.session.confirmed
+		}
 		if s.unprotected != nil {
 			l.Unprotected = s.unprotected.Error()
 		}

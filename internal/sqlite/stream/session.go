@@ -40,17 +40,18 @@ type Session struct {
 	startReader sync.Once
 
 	// Guarded by sender.mu.
-	conn     net.Conn
-	key      string   // of the process at its other end
-	backlog  [][]byte // the records after dropped
-	dropped  uint64
-	bytes    int // in backlog
-	unmarked int // appended since the last mark
-	pingDue  bool
-	rank     Rank
-	rankedAt failover.Instant // when rank last changed
-	told     replica.Standby  // the last confirmed record
-	cause    error            // why the session ends
+	conn      net.Conn
+	key       string   // of the process at its other end
+	backlog   [][]byte // the records after dropped
+	dropped   uint64
+	bytes     int    // in backlog
+	confirmed uint64 // the end of the last commit that the standby's flush has released
+	unmarked  int    // appended since the last mark
+	pingDue   bool
+	rank      Rank
+	rankedAt  failover.Instant // when rank last changed
+	told      replica.Standby  // the last confirmed record
+	cause     error            // why the session ends
 }
 
 // Append sends a record, and returns its sequence number. It waits while the standby is far behind.
@@ -79,7 +80,15 @@ func (s *Session) Sent() (sequence uint64) {
 
 // Await returns true once the commit that ends with a record may return, and false if it never may.
 // A commit that the standby cannot get waits with failover.Uncovered.
-func (s *Session) Await(sequence uint64) bool { return s.awaitWithin(context.Background(), sequence) }
+func (s *Session) Await(sequence uint64) bool {
+	released := s.awaitWithin(context.Background(), sequence)
+	s.sender.read(func() {
+		if sequence <= s.dropped {
+			s.confirmed = max(s.confirmed, sequence)
+		}
+	})
+	return released
+}
 
 func (s *Session) awaitWithin(ctx context.Context, sequence uint64) (released bool) {
 	s.sender.await(ctx, func() bool {

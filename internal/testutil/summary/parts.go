@@ -83,12 +83,13 @@ var parts = map[string]part{
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
-			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecLosesNothing/handover`)},
+			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
 		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
 			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
 		{"who may take over", in("e2e/sqlite", `StandbyThatWasGivenUpNeedsConsent/killed SpareReplacesTheStandby PrimaryThatLostItsTailWaitsForTheStandby
-			PrimaryThatLostItsTailGoesOnWithConsent EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
-		{"the link", in("e2e/sqlite", "StrangerOnTheLink BlockedLinkIsNotReady DroppedConnectionsLoseNothing")},
+			StandbyFromADiskSnapshotDoesNotTakeOver PrimaryThatLostItsTailGoesOnWithConsent EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
+		{"the link", in("e2e/sqlite", `StrangerOnTheLink BlockedLinkIsNotReady DroppedConnectionsLoseNothing
+			StandbyRestartsInABucketOutage FollowerRestartsInABucketOutage CloneOfAStandbyBecomesASpare`)},
 		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
 			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded
 			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
@@ -118,7 +119,7 @@ var parts = map[string]part{
 	}},
 
 	"lab": {parallel: 1, guards: []guard{
-		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed KilledDriver TwoAtOnce Resume ReaderGone RunFolders TruncatedHistory SQLiteSyncSurvivesAPartition")},
+		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed KilledDriver TwoAtOnce Resume ReaderGone RunFolders TruncatedHistory SQLiteSyncSurvivesAPartition SQLiteStandbySurvivesAPowerCut")},
 		{"other projects' failures", in("e2e", "CaseCNPGIssue1688 CaseCNPGIssue7407 CasePatroniIssue2388 CaseStolonIssue783 CaseUbicloudIssue5526")},
 		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
 		{"the lab on servers", in("e2e/servers", "LabPowerCommands LabWithoutPowerControl LabInterruptedDuringCut SQLiteOverSSH")},
