@@ -117,7 +117,7 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 	p.startGate()
 	t.Cleanup(func() {
 		close(p.gated)
-		p.receiver.Retire()
+		p.receiver.Close()
 		p.sender.Close()
 		db.Close()
 		files.Close()

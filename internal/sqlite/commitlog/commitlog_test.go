@@ -77,7 +77,7 @@ func TestReopenedLogContinues(t *testing.T) {
 		want := w.last - 1
 		w.Log, w.last, err = Reopen(w.dir, w.ID)
 		check(t, err)
-		t.Cleanup(w.Log.Close)
+		t.Cleanup(w.Close)
 		if w.last != want {
 			t.Fatalf("the log ends at %d, want %d", w.last, want)
 		}

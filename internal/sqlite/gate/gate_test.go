@@ -67,7 +67,7 @@ func TestRelayPassesOnOnlyCommitsAndFirstFrames(t *testing.T) {
 	})
 	err = Start(func(g *Gate) {
 		defer g.Listener.Close()
-		defer near.Close()
+		defer func() { _ = near.Close() }()
 		go g.Relay(near)
 		for frame, pages := range []byte{0, 0, 0, 7, 0, 9} {
 			offset := int64(firstPage + frame*(page+frameHeader))

@@ -32,7 +32,7 @@ const (
 	StandbyConfirmsAfterItsClaim Mutation = "standby-confirms-after-its-claim"
 	RebootedPrimaryLeads         Mutation = "rebooted-primary-leads"
 	StandbyIsGivenUpUnflushed    Mutation = "standby-is-given-up-unflushed"
-	RetiredLogIsResumed Mutation = "retired-log-is-resumed"
+	RetiredLogIsResumed          Mutation = "retired-log-is-resumed"
 	StandbyIsGivenUpUnlisted     Mutation = "standby-is-given-up-unlisted"
 	PromoteIgnoresTheLease       Mutation = "promote-ignores-the-lease"
 )
