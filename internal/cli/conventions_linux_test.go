@@ -48,7 +48,7 @@ func TestHelpFitsAScreen(t *testing.T) {
 
 // withoutJSON are the commands that run until they are stopped, or whose exit code says everything.
 var withoutJSON = []string{
-	"cluster demo", "sqlite follow", "sqlite replicate", "sqlite run",
+	"cluster demo", "sqlite exec", "sqlite follow", "sqlite replicate", "sqlite run",
 	"backup pin", "branch drop", "lab clean", "node stop", "proxy issue", "proxy revoke", "simdisk attach",
 }
 
@@ -165,6 +165,9 @@ func TestDocumentedCommandsExist(t *testing.T) {
 			}
 			cmd, rest, _ := root.Find(args)
 			for _, arg := range rest {
+				if arg == "--" { // the rest is another program's
+					break
+				}
 				if name, _, _ := strings.Cut(arg, "="); strings.HasPrefix(name, "--") && name != "--help" && cmd.Flag(strings.Trim(name, "-]")) == nil {
 					t.Errorf("%s: `holdfast %s` has no %s", source, m[1], name)
 				}

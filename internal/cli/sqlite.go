@@ -51,14 +51,11 @@ func newSQLiteRunCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run DB URL",
 		Short: "Run an application on one of several hosts, with automatic failover",
-		Long: `Run the same command on every host. One becomes the primary and starts --exec. The others keep standbys.
-Each commit of the application returns only once one standby has flushed it, and that standby takes over when the primary dies.
-Any two of the primary, that standby and the bucket keep the application running.
-
-The hosts find each other through the bucket, and connect to TCP port 7482, or to --listen if that is not on loopback.
-An application that exits is started again, and moves only if it keeps failing. Start the host that has the database first.`,
+		Long: `Run the same command on every host, first on the one that has the database. One becomes the primary and starts --exec.
+Each commit returns once a standby has flushed it, and that standby takes over when the primary dies.
+The hosts connect to each other's TCP port 7482, or to --listen if that is not on loopback.`,
 		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server
-  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server" --peer-address 10.0.0.1:7482`,
+  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"`,
 		Args: wantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {

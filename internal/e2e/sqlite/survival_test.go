@@ -114,10 +114,13 @@ func TestSecondFailure(t *testing.T) {
 	a.run(3, "ALARM failover_not_ready", "status", f.url)
 	a.answers("/health", 200, `"failover_ready":false`)
 	f.launch(b)
-	a.answers("/health", 200, `"failover_ready":true`).run(0, "Failover: ready", "status", f.url)
-	if _, metrics := a.get("/metrics"); !regexp.MustCompile(`failover_ready{.*} 1`).MatchString(metrics) {
-		t.Errorf("the metrics lack failover_ready:\n%s", metrics)
-	}
+	f.await("readiness in every output", func() bool { // a stall of the machine takes it away for a moment
+		_, health := a.get("/health")
+		_, metrics := a.get("/metrics")
+		code, status, _ := a.try("status", f.url)
+		inStatus := code == 0 && strings.Contains(status, "Failover: ready")
+		return inStatus && strings.Contains(health, `"failover_ready":true`) && regexp.MustCompile(`failover_ready{.*} 1`).MatchString(metrics)
+	})
 
 	free := a.fill()
 	f.holds(f.primary(a), f.commits())

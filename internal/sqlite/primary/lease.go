@@ -90,12 +90,14 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	p.Log.Info("paused the application, because the lease could not be renewed", "standby", p.describeLink().Standby.Host, "fence_after", p.keeper.InForce())
 	p.service.Suspend(true)
 	defer p.service.Suspend(false)
-	told := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran
-	if told {
-		p.Notices.Interrupted(i)
-	}
+	alarmTold := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran
+	told := false
 	first := pause.Began
 	for pause.Began == first && pause.Lasts() && p.Lease.Err() == nil && ctx.Err() == nil {
+		if alarmTold && !told && time.Since(i.Began) >= briefPause {
+			told = true
+			p.Notices.Interrupted(i)
+		}
 		if p.cannotResume() {
 			p.Lease.End()
 		}
@@ -108,7 +110,7 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 		p.Log.Info("resumed the application", "paused_for", i.Length.Round(time.Millisecond))
 		p.current.Load().beatNow.Send()
 	}
-	toldOtherwise := p.Notices.HasTold(replica.AlarmBucket) // by that alarm's message
+	toldOtherwise := !alarmTold && p.Notices.HasTold(replica.AlarmBucket) // by that alarm's message
 	if brief := i.Resumed && i.Length < briefPause; !told && !toldOtherwise && !brief {
 		p.Notices.Interrupted(i)
 	}
