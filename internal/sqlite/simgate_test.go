@@ -429,6 +429,30 @@ func provoke(t *testing.T, seed uint64, hazard func(w *world, primary, current *
 	return violations
 }
 
+// The standby returns while the record that gives it up is on its way. A commit that it confirmed then would
+// follow the primary's flush, and the rebooted primary would lead without it.
+func TestPowerCutAfterASlowRecordLosesNothing(t *testing.T) {
+	first := testenv.FirstSeed(t, 0)
+	for seed := first; seed < first+seeds(40, 300); seed++ {
+		violations := provoke(t, seed, func(w *world, primary, _ *simHost) {
+			route(stall, w.others(primary)...)
+			route(network{latency: 4 * time.Second, noUploads: true}, primary)
+			cutLink(primary)
+			time.Sleep(4600 * time.Millisecond)
+			routePeers(healthy, primary)
+			time.Sleep(3500 * time.Millisecond)
+			primary.powerOff()
+			route(healthy, primary)
+			time.Sleep(time.Second)
+			primary.powerOn()
+			time.Sleep(20 * time.Second)
+		})
+		if violations != nil {
+			t.Errorf("seed %d: %q", seed, violations)
+		}
+	}
+}
+
 func TestHazardsLoseNothing(t *testing.T) {
 	for name, hazard := range hazards {
 		t.Run(string(name), func(t *testing.T) {

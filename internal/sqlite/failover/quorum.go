@@ -60,7 +60,9 @@ type session struct {
 	answered      Instant // when the last answered ping was sent
 	silent, stuck time.Duration
 	broken        bool
-	probed        bool // the bucket has answered since the standby fell silent
+	probed        bool          // the bucket has taken a write since the standby's last answer
+	withdrawn     bool          // a record that gives the current standby up may have been stored
+	held          time.Duration // for that reason
 }
 
 // Standby returns the standby of the session, or the zero value.
@@ -108,6 +110,9 @@ func (q *Quorum) Tick() {
 	if q.flushed < q.sent {
 		q.stuck += PingPeriod
 	}
+	if q.withdrawn {
+		q.held += PingPeriod
+	}
 	q.endIfNeverNamed()
 }
 
@@ -137,7 +142,9 @@ func (q *Quorum) GivingUp() bool {
 }
 
 // Stalled reports whether commits wait for a standby that neither answers nor can be given up.
-func (q *Quorum) Stalled() bool { return q.possible.current && max(q.silent, q.stuck) > stallLimit }
+func (q *Quorum) Stalled() bool {
+	return q.possible.current && max(q.silent, q.stuck, q.held) > stallLimit
+}
 
 func (q *Quorum) endIfNeverNamed() {
 	if q.GivingUp() && !q.possible.named && !q.possible.current {
@@ -146,14 +153,16 @@ func (q *Quorum) endIfNeverNamed() {
 }
 
 // Released reports whether the commit that ends with a record of the session with this log may return.
+// None does while the standby is being withdrawn: this host has flushed already, and may then lead again after a reboot.
 func (q *Quorum) Released(log string, sequence uint64) bool {
-	return log != q.standby.Log || sequence <= q.flushed || q.unprotected && !q.possible.current
+	return log != q.standby.Log || sequence <= q.flushed && !q.withdrawn || q.unprotected && !q.possible.current
 }
 
-// NeedsProbe reports whether the bucket must answer a request before Next goes on. A primary that receives nothing
-// could still store that its standby is given up. It would never learn that, and no host could lead.
+// NeedsProbe reports whether the bucket must answer a write before Next goes on. A record that gives the standby up
+// and gets no answer would hold every commit, and keep that standby from taking over.
 func (q *Quorum) NeedsProbe() bool {
-	return q.possible.current && q.silent > silenceLimit/2 && !q.probed
+	mayGiveUp := q.silent > silenceLimit/2 || q.GivingUp() || q.unprotected
+	return q.possible.current && mayGiveUp && !q.probed && !q.withdrawn
 }
 
 // Probed records that answer.
@@ -174,6 +183,7 @@ func (q *Quorum) Next() (record replica.Standby, due bool) {
 		return record, false
 	}
 	q.unsure = true // an unanswered write may be stored at any time
+	q.withdrawn = q.withdrawn || q.possible.current && !record.Current
 	q.possible = q.possible.with(record)
 	return record, true
 }
@@ -194,10 +204,14 @@ func (r records) with(record replica.Standby) records {
 // Every later claimant reads that record or a newer one.
 func (q *Quorum) Confirm(record replica.Standby) {
 	q.stored, q.unsure, q.possible = record, false, records{}.with(record)
+	q.withdrawn, q.held = false, 0
 	if q.GivingUp() && !record.Current {
 		q.session, q.possible = session{}, records{none: true}
 	}
 }
+
+// HasBucketLease reports whether the application could run without its standby.
+func (q *Quorum) HasBucketLease(now Instant) bool { return q.bucketUntil == 0 || now < q.bucketUntil }
 
 // Renewed moves the end of the lease that heartbeats have earned.
 func (q *Quorum) Renewed(until Instant) { q.bucketUntil = max(q.bucketUntil, until) }

@@ -43,6 +43,7 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 	}
 	beat, err := n.Replica.Heartbeat(ctx, e)
 	var changed error
+	began := time.Now()
 	for since := time.Now(); err == nil && beat.Alive() && time.Since(since) < beat.Timeout(); {
 		if !wait.Sleep(ctx, replica.ClaimPoll) {
 			return ctx.Err()
@@ -51,7 +52,7 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 		if beat, err = n.Replica.Heartbeat(ctx, e); err != nil || beat.Stamp() == last.Stamp() {
 			continue
 		}
-		if beat.State == replica.Running {
+		if beat.State == replica.Running && !n.mayBeOwnLateBeat(ctx, e, beat, began) {
 			return errkind.Refuse("%s holds epoch %d of %s and %w: to replace it, let `holdfast sqlite follow` catch up with that epoch, then promote", e.Host, e.Number, n.Replica.URL(), ErrRunning)
 		}
 		if changed == nil && beat.State != replica.Stopped {
@@ -63,6 +64,12 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 		return err
 	}
 	return n.RequireSilent(ctx, e, beat)
+}
+
+// mayBeOwnLateBeat reports whether a new heartbeat may have left this host before it rebooted.
+// To take it for that of a clone would turn the only complete file into a standby's.
+func (n *Host) mayBeOwnLateBeat(ctx context.Context, e *replica.Epoch, beat replica.Heartbeat, watchedSince time.Time) bool {
+	return e.Node == n.Dir.Node && time.Since(watchedSince) < 2*replica.RequestTimeout && n.RequireSilent(ctx, e, beat) == nil
 }
 
 // Claim takes the next epoch and holds it until settle is called. Unless it

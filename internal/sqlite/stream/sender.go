@@ -3,6 +3,7 @@ package stream
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -50,6 +51,7 @@ type Sender struct {
 	Config
 	recordNow routine.Signal
 	recordKey failover.Instant // only one goroutine at a time writes records
+	probes    int              // and sends these
 	jobs      sync.WaitGroup
 	lookups   chan struct{} // a lock for reading a stranger's report
 
@@ -295,7 +297,8 @@ func (s *Sender) probe(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*replica.RequestTimeout)
 	defer cancel()
-	if mutation.StandbyIsGivenUpUnlisted.Active() || s.RequireNoClaim(ctx) == nil {
+	s.probes++ // writes to one key are spaced
+	if mutation.StandbyIsGivenUpUnlisted.Active() || s.Replica.Probe(ctx, fmt.Sprint("link-", s.probes%8)) == nil {
 		s.update(s.quorum.Probed)
 	}
 }

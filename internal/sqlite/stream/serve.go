@@ -106,7 +106,7 @@ func (s *Sender) admit(conn net.Conn, h hello, host, key string, w *welcome) *Se
 		session = s.join(replica.Standby{Host: host, Node: h.Node, Log: rand.Text()})
 	case session.standby.Node != h.Node:
 		w.Spare = fmt.Sprintf("it is a spare, because commits wait for %s", session.standby.Host)
-		if h.Rank > session.rank && now-session.rankedAt > rankPatience {
+		if h.Rank > session.rank && now-session.rankedAt > rankPatience && s.quorum.HasBucketLease(now) {
 			s.wanted, s.wantedUntil, session.cause = h.Rank, now+rankPatience, fmt.Errorf("%s is better able to take over", host)
 			s.quorum.Break()
 		}
