@@ -44,8 +44,10 @@ func TestDirectoryFailsOverTogether(t *testing.T) {
 	if kept, _ := filepath.Glob(a.beside("*.old-*").db); kept != nil {
 		t.Errorf("a clean stop left %q", kept)
 	}
-	b.await("the report of the former primary", func() bool { return b.status().FailoverReady })
-	b.run(0, "tenants/é 1.sqlite3", "status", f.url, "--verify")
+	b.await("a verified status with the former primary as a ready standby", func() bool { // a starved one is given up for a moment
+		code, out, _ := b.try("status", f.url, "--verify")
+		return code == 0 && strings.Contains(out, "tenants/é 1.sqlite3") && strings.Contains(out, "Failover: ready")
+	})
 	restored := f.restoredDirectory()
 	f.holds(restored, before)
 	restored.beside("tenants/é 1.sqlite3").has("later ")
