@@ -17,7 +17,7 @@ import (
 
 const (
 	monitorInterval = time.Second
-	// A standby keeps its read sessions through this many checks that find it lagging, or unreachable.
+	// A standby serves its read sessions through this many checks that find it lagging, or unreachable.
 	lagChecks, deadChecks = 10, 3
 	// probeAfter is how long no client may have connected before the proxy tries the primary itself.
 	probeAfter = 5 * time.Second
@@ -144,9 +144,8 @@ func (p *proxy) monitor(ctx context.Context) {
 			if !slices.Contains(s.connected, node) && isSilent(ctx, address) {
 				nextDead[node] = dead[node] + 1
 			}
-			if nextLagging[node] >= lagChecks {
-				p.router.resetReaders(node, node+" lags more than max_lag or has stopped replaying, or its lag is unknown")
-			} else if nextDead[node] >= deadChecks {
+			p.router.markStale(node, nextLagging[node] >= lagChecks)
+			if nextDead[node] >= deadChecks {
 				p.router.resetReaders(node, node+" is unreachable")
 			}
 		}

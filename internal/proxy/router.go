@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -58,6 +59,7 @@ type session struct {
 	onPrimary     bool
 	roots         []byte
 	trustsLocal   bool
+	stale         atomic.Bool // its standby lags, so it may only finish what it has begun
 
 	ctx   context.Context // ends when the session must be reset
 	reset context.CancelFunc
@@ -160,6 +162,32 @@ func (r *router) resetReaders(node, reason string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.resetLocked(reason, func(s *session) bool { return s.kind == portRead && s.node == node && node != r.top.primary })
+}
+
+// markStale says whether the read port's sessions on a node may start new work.
+func (r *router) markStale(node string, stale bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for s := range r.sessions {
+		if s.kind == portRead && s.node == node {
+			s.stale.Store(stale)
+		}
+	}
+}
+
+// admit reports whether a client's bytes may pass, and otherwise resets its session. The proxy cannot
+// read an encrypted session, but a client that waits for a running statement sends nothing.
+func (r *router) admit(s *session) bool {
+	if !s.stale.Load() {
+		return true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.top.stale(s.node, r.maxLag) { // it has caught up since the last check
+		return true
+	}
+	r.resetLocked(s.node+" lags more than max_lag or has stopped replaying, or its lag is unknown", func(o *session) bool { return o == s })
+	return false
 }
 
 // acquire registers a session on the port's current node, which the caller must release. If there is

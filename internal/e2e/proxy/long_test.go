@@ -153,6 +153,14 @@ func TestReadPort(t *testing.T) {
 	if mustQuery(t, session, where) != standbys[0].Host {
 		standbys[0], standbys[1] = standbys[1], standbys[0]
 	}
+	idle, report, reported := mustConnect(t, read, ""), mustConnect(t, read, ""), make(chan error, 1)
+	go func() {
+		const untilResumed = `DO $$ BEGIN
+			WHILE NOT pg_is_wal_replay_paused() LOOP PERFORM pg_sleep(0.1); END LOOP;
+			WHILE pg_is_wal_replay_paused() LOOP PERFORM pg_sleep(0.1); END LOOP; END $$`
+		_, err := report.Exec(t.Context(), untilResumed).ReadAll()
+		reported <- err
+	}()
 	for i, next := range []*clustertest.Node{standbys[1], primary} {
 		standbys[i].Exec("postgres", "SELECT pg_wal_replay_pause()")
 		primary.Exec("app", fmt.Sprintf("CREATE TABLE t%d AS SELECT generate_series(1, 100000)", i))
@@ -165,7 +173,13 @@ func TestReadPort(t *testing.T) {
 		return nil
 	})
 	standbys[0].Exec("postgres", "SELECT pg_wal_replay_resume()")
+	if err := <-reported; err != nil {
+		t.Errorf("the statement that ran while its standby lagged: %v", err)
+	}
 	awaitValue(c, read, "", where, standbys[0].Host)
+	if _, err := query(idle, "SELECT 1"); err != nil {
+		t.Errorf("the session that was idle while its standby lagged: %v", err)
+	}
 }
 
 // TestFollowsMembership replaces the only member that the proxy's file names.

@@ -37,6 +37,7 @@ type loop struct {
 type Pair struct {
 	loop           *loop
 	client, server end
+	admit          func() bool
 	done           func()
 	closed         bool
 }
@@ -98,7 +99,8 @@ func (r *Relay) Close() {
 
 // Join takes over both connections, also if it fails, and sends first to the server ahead of the
 // client's other bytes. Unless it fails, done is called on a new goroutine when the pair has ended.
-func (r *Relay) Join(client, server *net.TCPConn, first []byte, done func()) (*Pair, error) {
+// admit is asked before any later bytes of the client pass, and false resets the pair. It must not block.
+func (r *Relay) Join(client, server *net.TCPConn, first []byte, admit func() bool, done func()) (*Pair, error) {
 	l := r.loops[int(r.next.Add(1))%len(r.loops)]
 	clientFD, clientErr := detach(client)
 	serverFD, serverErr := detach(server)
@@ -108,7 +110,7 @@ func (r *Relay) Join(client, server *net.TCPConn, first []byte, done func()) (*P
 		_, _ = unix.Close(clientFD), unix.Close(serverFD)
 		return nil, errors.Join(err, net.ErrClosed)
 	}
-	p := &Pair{loop: l, done: done}
+	p := &Pair{loop: l, admit: admit, done: done}
 	p.client = end{pair: p, peer: &p.server, fd: clientFD}
 	p.server = end{pair: p, peer: &p.client, fd: serverFD}
 	l.ends[int32(clientFD)], l.ends[int32(serverFD)] = &p.client, &p.server
@@ -218,7 +220,7 @@ func (l *loop) run() {
 func (e *end) read(buffer []byte) {
 	switch n, errno := transfer(unix.SYS_RECVFROM, e.fd, buffer); {
 	case errno == unix.EAGAIN, errno == unix.EINTR:
-	case errno != 0:
+	case errno != 0, n > 0 && e == &e.pair.client && !e.pair.admit():
 		e.pair.close(true)
 	case n > 0:
 		e.peer.write(buffer[:n])

@@ -34,7 +34,7 @@ func join(t *testing.T, r *Relay, first string) (client, server *net.TCPConn, p 
 	nearClient, client := sockets(t)
 	nearServer, server := sockets(t)
 	done = make(chan struct{})
-	p, err := r.Join(nearClient, nearServer, []byte(first), func() { close(done) })
+	p, err := r.Join(nearClient, nearServer, []byte(first), func() bool { return true }, func() { close(done) })
 	if err != nil {
 		t.Fatal(err)
 	}
