@@ -108,12 +108,17 @@ func TestLowered(t *testing.T) {
 	p.setSSN(t, cluster.SSN{})
 	for _, sql := range []string{"CREATE ROLE app", "CREATE ROLE fine", "ALTER ROLE app SET synchronous_commit = off", "ALTER ROLE fine SET synchronous_commit = remote_apply",
 		"ALTER DATABASE postgres SET synchronous_commit = 'local'", "ALTER ROLE app IN DATABASE template1 SET synchronous_commit = remote_write", "ALTER ROLE app SET work_mem = '8MB'",
-		"CREATE SUBSCRIPTION fed CONNECTION 'host=/nowhere' PUBLICATION all_of_it WITH (connect = false)", "ALTER SUBSCRIPTION fed ENABLE",
+		"CREATE SUBSCRIPTION fed CONNECTION 'host=/nowhere' PUBLICATION all_of_it WITH (connect = false, synchronous_commit = local)", "ALTER SUBSCRIPTION fed ENABLE",
+		`CREATE SUBSCRIPTION "by default" CONNECTION 'host=/nowhere' PUBLICATION all_of_it WITH (connect = false)`, `ALTER SUBSCRIPTION "by default" ENABLE`,
 		"CREATE SUBSCRIPTION idle CONNECTION 'host=/nowhere' PUBLICATION all_of_it WITH (connect = false)"} {
 		p.exec(t, sql)
 	}
-	want := []string{"database postgres: local", "role app in database template1: remote_write", "role app: off", "subscription fed in database postgres: off"}
+	want := []string{"database postgres: local", "role app in database template1: remote_write", "role app: off", "subscription fed in database postgres: local"}
 	eventually(t, "the lowered ones", func() bool { return slices.Equal(p.Lowered(), want) })
+	eventually(t, "the subscriptions with PostgreSQL's default to wait for standbys", func() bool {
+		var secured int
+		return p.ask(t, "SELECT count(*) FROM pg_subscription WHERE subsynccommit = 'on'", &secured) == nil && secured == 2
+	})
 	p.exec(t, "ALTER ROLE ALL RESET synchronous_commit")
 	p.exec(t, "ALTER ROLE app RESET ALL")
 	p.exec(t, "ALTER SUBSCRIPTION fed SET (synchronous_commit = on)")

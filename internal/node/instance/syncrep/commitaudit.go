@@ -2,6 +2,7 @@ package syncrep
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 )
 
-// CommitAudit finds settings under which a failover can lose commits.
+// CommitAudit finds settings under which a failover can lose commits, and corrects the one that PostgreSQL chooses by itself.
 type CommitAudit struct {
 	*pgenv.Env
 	postmaster *postmaster.Postmaster
@@ -30,8 +31,7 @@ func NewCommitAudit(en *pgenv.Env, pm *postmaster.Postmaster, ss *session.Sessio
 }
 
 // loweredSQL lists roles, databases and subscriptions with a weakened synchronous_commit;
-// session settings are not visible. A subscription defaults to off and then confirms changes
-// that the next primary may lack. That of `holdfast import` confirms only replicated changes.
+// session settings are not visible. The subscription of `holdfast import` confirms only replicated changes.
 const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN format('role %s in database %s', coalesce(rolname, setrole::text), coalesce(datname, setdatabase::text))
 		WHEN setrole <> 0 THEN format('role %s', coalesce(rolname, setrole::text))
 		WHEN setdatabase <> 0 THEN format('database %s', coalesce(datname, setdatabase::text)) ELSE 'all roles' END || ': ' || value
@@ -40,6 +40,39 @@ const loweredSQL = `SELECT CASE WHEN setrole <> 0 AND setdatabase <> 0 THEN form
 	WHERE lower(split_part(c, '=', 1)) = 'synchronous_commit' AND lower(value) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')
 	UNION ALL SELECT format('subscription %s in database %s: %s', subname, datname, subsynccommit) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 	WHERE subenabled AND subname !~ '^holdfast_import_' AND lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1`
+
+const unsafeSubscriptionsSQL = `SELECT datname::text, subname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+	WHERE subsynccommit = 'off' AND subname !~ '^holdfast_import_' AND datallowconn`
+
+// secureSubscriptions makes subscriptions wait for the standbys. With PostgreSQL's default, off, they
+// confirm changes that the next primary may lack, and that the publisher never sends again.
+func (au *CommitAudit) secureSubscriptions(ctx context.Context, c *pgx.Conn) error {
+	rows, _ := c.Query(ctx, unsafeSubscriptionsSQL)
+	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[subscription])
+	if err != nil {
+		return fmt.Errorf("list the subscriptions: %w", err)
+	}
+	for _, s := range all {
+		if err := s.secure(ctx, c); err != nil {
+			au.Log.Warn("cannot set synchronous_commit of a subscription", "subscription", s.Name, "database", s.Database, "error", err)
+			continue
+		}
+		au.Log.Info("set synchronous_commit of a subscription to on", "subscription", s.Name, "database", s.Database)
+	}
+	return nil
+}
+
+type subscription struct{ Database, Name string }
+
+func (s subscription) secure(ctx context.Context, like *pgx.Conn) error {
+	c, err := session.ConnectToInspect(ctx, like, s.Database)
+	if err != nil {
+		return err
+	}
+	defer session.Close(c)
+	_, err = c.Exec(ctx, "ALTER SUBSCRIPTION "+pgx.Identifier{s.Name}.Sanitize()+" SET (synchronous_commit = on)")
+	return err
+}
 
 // AuditInterval is long because the settings rarely change. Tests shorten it.
 var AuditInterval = 10 * time.Second
@@ -61,6 +94,9 @@ func (au *CommitAudit) RefreshIfDue(s *postmaster.Server) {
 		defer cancel()
 		var all []string
 		err := au.sessions.WithNew(ctx, func(c *pgx.Conn) error {
+			if err := au.secureSubscriptions(ctx, c); err != nil {
+				return err
+			}
 			rows, err := c.Query(ctx, loweredSQL)
 			if err != nil {
 				return err
