@@ -265,10 +265,12 @@ func TestDatabasesInRepositories(t *testing.T) {
 	}
 }
 
-func TestMissingBaseMayHideADatabase(t *testing.T) {
-	r := checkFiles(t, files{"kustomization.yaml": "resources: [../bsae]"}, "", "")
-	if !r.Undecided || !strings.Contains(r.Text(), "../bsae") {
-		t.Error(r.Text())
+func TestMissingResourceMayHideADatabase(t *testing.T) {
+	for _, missing := range []string{"../bsae", "postgres.yaml"} {
+		r := checkFiles(t, files{"kustomization.yaml": "resources: [" + missing + "]"}, "", "")
+		if !r.Undecided || !strings.Contains(r.Text(), missing) {
+			t.Error(r.Text())
+		}
 	}
 }
 

@@ -155,18 +155,20 @@ func (b *build) apply(k kustomization, dir, file string, objects []manifest) []m
 	return b.doubtTransformed(k, dir, objects)
 }
 
-// noteUnread records a resource that is not in the input. Only a missing directory is likely to hide
-// a database: remote resources are mostly operators, and missing files mostly Secrets that git ignores.
+// noteUnread records a resource that is not in the input. It may hide a database, unless it is
+// remote, as operators are, or a file that is named like a Secret, which git often ignores.
 func (b *build) noteUnread(dir, resource, file string) {
 	if _, err := os.Stat(filepath.Join(dir, resource)); err == nil {
 		return
 	}
-	g := gap{topic: "Kustomize resources", what: resource + " in " + file, why: "it is missing", minor: isManifestName(resource)}
+	g := gap{topic: "Kustomize resources", what: resource + " in " + file, why: "it is missing", minor: isManifestName(resource) && secretFile.MatchString(filepath.Base(resource))}
 	if remoteResource.MatchString(resource) {
 		g.what, g.why, g.minor = "a remote resource in "+file, "nothing is fetched; "+renderFirst, true // its URL can hold a token
 	}
 	b.unread = append(b.unread, g)
 }
+
+var secretFile = regexp.MustCompile(`(?i)secret|credential`)
 
 var remoteResource = regexp.MustCompile(`^(\w+://|git@|git::|[\w-]+(\.[\w-]+)+/)`)
 
