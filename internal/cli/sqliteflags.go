@@ -52,7 +52,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.StringVar(&f.HealthURL, "health-url", "", "`URL` at which the application answers when it is healthy")
 	flags.DurationVar(&f.Interval, "interval", 250*time.Millisecond, "time between uploads, and between a standby's polls")
 	flags.DurationVar(&f.MaxLag, "max-lag", 0, "raise an alarm above this lag (default: the interval plus 5s)")
-	flags.DurationVar(&f.Retention, "retention", 24*time.Hour, "how far back a restore can go; older epochs are deleted")
+	flags.DurationVar(&f.Retention, "retention", 14*24*time.Hour, "how far back a restore can go; older epochs are deleted")
 	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "stop the application when it has neither the bucket nor a standby for this long, or never if 0; more also slows a failover")
 	flags.DurationVar(&f.StopTimeout, "stop-timeout", host.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")

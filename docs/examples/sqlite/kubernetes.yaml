@@ -30,9 +30,9 @@ spec:
       containers:
         - name: shop
           image: example.com/shop:1 # built with the Dockerfile beside this file
-          args: [s3://backups/shop, --exec, /server, --listen, ":7481", --peer-address, "$(POD_IP):7481", --token-file, /etc/holdfast/token]
+          args: [s3://backups/shop, --exec, /server, --listen, ":7481", --peer-address, "$(POD_IP):7481", --token-file, /etc/holdfast/token,
+            --endpoint, "https://s3.example.com", --credentials-file, /etc/holdfast/s3-credentials]
           env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
-          envFrom: [{secretRef: {name: shop}}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           readinessProbe:
             httpGet: {path: /primary, port: 7481}
@@ -40,7 +40,7 @@ spec:
             failureThreshold: 1
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: token, mountPath: /etc/holdfast}
+            - {name: secrets, mountPath: /etc/holdfast}
       volumes:
         - {name: data, emptyDir: {}}
-        - {name: token, secret: {secretName: shop, items: [{key: token, path: token}]}}
+        - {name: secrets, secret: {secretName: shop}}

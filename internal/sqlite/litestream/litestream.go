@@ -129,9 +129,11 @@ func (s Spec) env() []string {
 	return env
 }
 
-// SnapshotPeriod is the time between Litestream's snapshots.
+// SnapshotPeriod is the time between Litestream's snapshots. It grows with the retention, which keeps
+// their number small, but only to a week, because a restore applies every hourly file since the last one.
 func SnapshotPeriod(retention time.Duration) time.Duration {
-	return max(time.Minute, min(retention, 24*time.Hour))
+	const day = 24 * time.Hour
+	return max(time.Minute, min(retention, day), min(retention/4, 7*day))
 }
 
 // Start starts Litestream.

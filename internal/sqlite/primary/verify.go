@@ -116,6 +116,7 @@ func (m *Monitor) ReportDamage(err error) {
 // audit keeps checking that the epoch can be restored.
 func (m *Monitor) audit(ctx context.Context) {
 	var compactions litestream.CompactionWatch
+	thinned := time.Now()
 	for pause := time.Duration(0); m.auditNow.Await(ctx, pause); {
 		m.mu.Lock()
 		reached, audited, lost := max(m.txid, m.uploaded), m.audited, errors.Is(m.verifyErr, bucket.ErrNotFound)
@@ -148,6 +149,10 @@ func (m *Monitor) audit(ctx context.Context) {
 		}
 		if level := compactions.Observe(result.Files, litestream.SnapshotPeriod(m.p.Retention), starved, time.Now()); level > 0 {
 			routine.Offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))
+		}
+		if time.Since(thinned) > prunePeriod {
+			thinned = time.Now()
+			_ = m.p.Replica.Thin(ctx, m.Epoch.Number, result.Files, thinned.Add(-replica.FineRetention)) // the next round tries again
 		}
 		pause *= time.Duration(min(1+len(result.Files)/1000, 8)) // a request lists 1000 files
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -61,6 +63,36 @@ func (r *Replica) oldestNeeded(ctx context.Context, e *Epoch, cutoff time.Time) 
 			return 0, err
 		}
 	}
+}
+
+// FineRetention is how long a restore can choose among states that are 30 s apart. Older ones are 5 minutes apart.
+const FineRetention = 4 * 24 * time.Hour
+
+// Thin deletes an epoch's files of level 1 whose changes are in a file of level 2 from before cutoff.
+// Litestream would keep 2,880 for each day of the retention, and every audit lists them. files is the result of Files.
+func (r *Replica) Thin(ctx context.Context, epoch uint64, files []File, cutoff time.Time) error {
+	own := slices.DeleteFunc(slices.Clone(files), func(f File) bool { return !strings.HasPrefix(f.Key, r.levels(epoch)) })
+	return r.Delete(ctx, superfluous(own, cutoff)...)
+}
+
+// superfluous returns the keys that Thin deletes. The last file of level 1 stays, because Litestream continues from it.
+func superfluous(sorted []File, cutoff time.Time) (keys []string) {
+	var parts []File
+	var lastKey string
+	for _, f := range sorted {
+		switch f.Level {
+		case 1:
+			parts, lastKey = append(parts, f), f.Key
+		case 2:
+			for _, part := range parts {
+				if part.Min >= f.Min && f.Modified.Before(cutoff) {
+					keys = append(keys, part.Key)
+				}
+			}
+			parts = nil
+		}
+	}
+	return slices.DeleteFunc(keys, func(key string) bool { return key == lastKey })
 }
 
 // rostersDir holds records of 1.0.
