@@ -15,6 +15,9 @@ type Pages struct {
 	// Covers has the other members' cases that were known when the last complete check began.
 	// That check compared every page with theirs.
 	Covers []uint64 `json:"Covers,omitempty"`
+	// Recurred means that the first check after a rebuild found this damage. Its cause is then
+	// on the host, and another rebuild would not cure it.
+	Recurred bool `json:"Recurred,omitempty"`
 }
 
 // PagesChecked carries the page check's latest result. A stored result precedes Started.
@@ -107,6 +110,9 @@ func (m *machine) sourceFailed() bool {
 // never makes the cluster degrade, and synchronous standbys take turns by name.
 func (m *machine) rebuildsForDamage() bool {
 	if !m.damaged(m.cfg.Self) || m.cluster.Paused || m.cluster.Upgrade.RejectsClients() || m.follow.clones >= damagedCloneTries {
+		return false
+	}
+	if m.ownPages().Recurred {
 		return false
 	}
 	if m.cluster.InS(m.cluster.Primary) { // the failover is not complete

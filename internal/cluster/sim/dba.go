@@ -30,6 +30,9 @@ func (w *World) applyDBA(what string, n *node) bool {
 		n.dba.cannotStart = true
 	case "damage-page":
 		n.damagePage()
+	case "failing-disk":
+		n.failingDisk = true
+		n.damagePage()
 	case "promote-standby":
 		n.promoteByHand()
 	default:

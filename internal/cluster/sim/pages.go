@@ -28,6 +28,10 @@ func (n *node) checkPages() {
 	}
 	if s.result.Of != n.pg.inc {
 		*s = pageState{bad: s.bad, result: cluster.Pages{Of: n.pg.inc}, began: n.w.now}
+		if n.failingDisk && s.bad == 0 { // a new copy
+			n.damagePage()
+			s.result.Recurred = true
+		}
 	}
 	if n.pg.running && n.w.now-s.began >= pageCheckTakes {
 		s.result.Covers, s.heard, s.began = s.heard, nil, n.w.now

@@ -168,6 +168,8 @@ type node struct {
 	witness bool
 	reader  bool
 
+	failingDisk bool // each new data directory gets a damaged page
+
 	reported cluster.Epoch // the last election to which it has sent its position
 
 	up          bool

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
@@ -58,7 +59,7 @@ func inDatabase(ctx context.Context, c *pgx.Conn, name string, fn func(*pgx.Conn
 // isDamage reports whether Postgres failed on a corrupt, missing or unreadable file.
 func isDamage(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (slices.Contains([]string{"XX000", "XX001", "XX002", "58030", "58P01"}, e.Code) ||
+	return ok && !collation.IsUnavailable(err) && (slices.Contains([]string{"XX000", "XX001", "XX002", "58030", "58P01"}, e.Code) ||
 		e.Routine == "ValidatePgVersion" || e.Routine == "InitPostgres" && strings.Contains(e.Detail, "subdirectory"))
 }
 
@@ -101,7 +102,7 @@ func (s *Service) listCatalog(ctx context.Context) (forks []fork, broken map[str
 		e, answered := errors.AsType[*pgconn.PgError](err)
 		if isDamage(err) {
 			broken[database] = e.Message
-		} else if !answered || e.Code != "3D000" && e.Code != "55000" { // not dropped or closed since
+		} else if !collation.IsUnavailable(err) && (!answered || e.Code != "3D000" && e.Code != "55000") { // not dropped or closed since
 			return err
 		}
 		return nil
@@ -141,7 +142,7 @@ FROM pg_class c LEFT JOIN pg_index i ON i.indexrelid = c.oid
 WHERE c.oid = pg_filenode_relation($1, $2) AND pg_relation_filepath(c.oid) = $3`
 
 // lookUp names the relation of f, and reports whether every member must have the same pages in it.
-// Where the catalog is damaged or closed, that is assumed.
+// Where the catalog is damaged, closed or lacks its locale, that is assumed.
 func (s *Service) lookUp(ctx context.Context, f fork) (name string, replicated bool, err error) {
 	oid, tablespace, filenode := f.ids()
 	database := ""
@@ -162,6 +163,8 @@ func (s *Service) lookUp(ctx context.Context, f fork) (name string, replicated b
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		name, replicated = "a file that no relation uses", false
+	case collation.IsUnavailable(err):
+		name, replicated = "a relation", true
 	case isDamage(err):
 		name, replicated = "a system catalog or a relation that it names", true
 	case err != nil:

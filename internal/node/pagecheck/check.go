@@ -141,6 +141,7 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 		if foundNothing && wasCompared {
 			v.CleanAt = run.Began
 		}
+		v.OnProbation = v.OnProbation && !foundNothing
 		v.Running, v.Overflow, v.Covers = nil, run.Overflow, nil
 		v.Checks++
 		for _, node := range slices.Sorted(maps.Keys(run.Cases)) {

@@ -94,6 +94,8 @@ type savedState struct {
 	FoundAsPrimary []Finding `json:"watched,omitempty"`  // findings that may have been overwritten; see overwritten.go
 	Overflow       bool      `json:"overflow,omitempty"` // there were more than maxFindings
 	Case           uint64    `json:"case,omitempty"`     // identifies the present damage; 0 without any
+	// OnProbation means that this directory has replaced a damaged one, and no complete check has found it sound yet.
+	OnProbation bool `json:"on_probation,omitempty"`
 
 	History
 }
@@ -291,7 +293,7 @@ func (s *Service) resetForDirectory(n cluster.Incarnation) {
 	s.update(func(v *savedState) {
 		if n != 0 && n != v.Incarnation {
 			checkAtOnce := v.CheckRequested || v.Case != 0 || v.Running != nil
-			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: checkAtOnce, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
+			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: checkAtOnce, OnProbation: v.Case != 0, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
 		}
 	})
 }
@@ -392,7 +394,7 @@ func (s *Service) save() {
 // Pages returns the present result for the decision core.
 func (s *Service) Pages() (p cluster.Pages) {
 	s.update(func(v *savedState) {
-		p = cluster.Pages{Of: v.Incarnation, Case: v.Case, Covers: v.Covers}
+		p = cluster.Pages{Of: v.Incarnation, Case: v.Case, Covers: v.Covers, Recurred: v.OnProbation && v.Case != 0}
 		if mutation.DamageNeedsReinit.Active() {
 			p.Covers = nil
 		}

@@ -129,6 +129,9 @@ func (s *Service) raiseAlarms() {
 			parts = append(parts, "more relations are damaged")
 		}
 		damaged = fmt.Sprintf("damaged pages on %s: %s. `holdfast pages status` says what to do", s.Self, strings.Join(parts, "; "))
+		if s.Pages().Recurred {
+			damaged += ". A rebuild has not cured this, so no other starts by itself: fix the cause on this host, and then rebuild it with `holdfast reinit`"
+		}
 		if mutation.DamageNeedsReinit.Active() {
 			damaged += fmt.Sprintf(", or run `holdfast reinit %s`", s.Self)
 		}
