@@ -281,7 +281,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 		Use: "switchover [NODE]", Short: "Switch the primary to a standby without losing a commit",
 		Long: "Drain the proxies, disconnect clients, shut down the primary cleanly and promote NODE (default: the best standby).\nIf a step fails before the election, the old primary resumes.\n" +
 			"Pooled sessions stay, unless they hold a LISTEN, an advisory lock, a temporary table or the like.\n\n" +
-			"Unlogged tables are emptied. The command names those that have rows first, and asks on a terminal.",
+			"If it would empty unlogged tables or lose logical slots, the command names them first, and needs confirmation.",
 		Example: "  holdfast switchover\n  holdfast switchover b", Args: wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -294,7 +294,7 @@ func newSwitchoverCmd(env Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := confirmUnlogged(ctx, env, admin.Client{Socket: socket}, s, yes); err != nil {
+			if err := confirmSwitchover(ctx, env, admin.Client{Socket: socket}, s, string(c.Node), yes); err != nil {
 				return err
 			}
 			after, err := admin.Client{Socket: socket, ReadTimeout: askWithin, Warnings: env.Stderr}.Switchover(ctx, s,

@@ -23,12 +23,12 @@ const checkTimeout = 2 * time.Minute
 func newCheckCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "check",
-		Short:   "Check a Kubernetes cluster or a DRBD node for risks to data",
-		Example: "  holdfast check kubernetes\n  holdfast check drbd",
+		Short:   "Check a cluster, Kubernetes or a DRBD node for risks to data",
+		Example: "  holdfast check cluster\n  holdfast check kubernetes\n  holdfast check drbd",
 		Args:    knownCommand,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newCheckKubernetesCmd(env), newCheckDRBDCmd(env))
+	cmd.AddCommand(newCheckClusterCmd(env), newCheckKubernetesCmd(env), newCheckDRBDCmd(env))
 	return cmd
 }
 

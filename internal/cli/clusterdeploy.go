@@ -33,8 +33,8 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 			"All hosts are checked before any is changed. Running it again adds what is missing, and restarts\n" +
 			"nothing. It leaves out nodes that have left, and members that are down. It never touches another Postgres.\n\n" +
 			"With --upgrade, it installs this holdfast and the current minor release of PostgreSQL on one member\n" +
-			"at a time, and waits for \"Failover: ready\" after each. The primary goes last, after a switchover,\n" +
-			"which empties unlogged tables. It stops at the first fault; run it again to continue.\n\n" +
+			"at a time, and waits for \"Failover: ready\" after each. The primary goes last, after a switchover.\n" +
+			"It stops at the first fault; run it again to continue.\n\n" +
 			"It uses your ssh configuration, and needs root or sudo without a password.",
 		Example: "  holdfast cluster deploy orders --ssh-user root\n  holdfast cluster deploy orders --extension pgvector\n  holdfast cluster deploy orders --upgrade --reboot\n  holdfast cluster deploy orders --ssh a=admin@db1 --ssh b=admin@db2 --ssh c=admin@db3 --dry-run",
 		Args:    wantArgs(1, 1),
@@ -52,6 +52,7 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 	f.StringVar(&o.Package, "package", "", "holdfast's .deb `file` to install in place of a binary; with --upgrade, hosts move to it")
 	f.BoolVar(&o.Upgrade, "upgrade", false, "upgrade holdfast and PostgreSQL's minor release on the members, one at a time")
 	f.BoolVar(&o.Reboot, "reboot", false, "with --upgrade: also reboot each member")
+	f.BoolVar(&o.AcceptLoss, "yes", false, "with --upgrade: give up unlogged rows and logical slots")
 	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
 	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: 18)")
 	f.StringSliceVar(&o.Extensions, "extension", nil, "install the package postgresql-MAJOR-`NAME` on every host, such as pgvector; DIR remembers it for hosts added later")

@@ -85,7 +85,7 @@ func newClusterLeaveCmd(env Env) *cobra.Command {
 			return "", err
 		}
 		if name == s.Primary {
-			if err := confirmUnlogged(ctx, env, c, s, *yes); err != nil {
+			if err := confirmSwitchover(ctx, env, c, s, "", *yes); err != nil {
 				return "", err
 			}
 		}

@@ -23,7 +23,7 @@ func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
 	cmd.Long += "\n\nWith --rolling, restart the standbys one at a time and then switch over. This applies pending settings\n" +
 		"and PostgreSQL minor upgrades. It stops at the first member that does not come back, and is safe to interrupt.\n" +
 		"If you have edited node.yaml, run `holdfast config reload` on each host first.\n" +
-		"The switchover empties unlogged tables: the command names them first, and asks on a terminal."
+		"If the switchover would empty unlogged tables or lose logical slots, the command names them first, and needs confirmation."
 	cmd.Example += "\n  holdfast restart --rolling"
 	f := cmd.Flags()
 	f.BoolVar(&rolling, "rolling", false, "restart every member, one at a time")
@@ -49,7 +49,7 @@ func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
 		}
 		var declined error
 		r.BeforeSwitchover = func(ctx context.Context, s api.Status) error {
-			declined = confirmUnlogged(ctx, env, r.Agent, s, yes)
+			declined = confirmSwitchover(ctx, env, r.Agent, s, "", yes)
 			return declined
 		}
 		if err = r.Run(cmd.Context()); errors.Is(err, context.Canceled) || declined != nil {

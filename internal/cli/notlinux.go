@@ -35,6 +35,7 @@ func hiddenLinuxOnly(name string) *cobra.Command {
 }
 
 func newBackupCreateCmd(Env) *cobra.Command    { return linuxOnly("create") }
+func newCheckClusterCmd(Env) *cobra.Command    { return linuxOnly("cluster") }
 func newClusterDemoCmd(Env) *cobra.Command     { return linuxOnly("demo") }
 func newClusterRecoverCmd(Env) *cobra.Command  { return linuxOnly("recover") }
 func newClusterRollbackCmd(Env) *cobra.Command { return linuxOnly("rollback") }

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
+	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -282,6 +283,10 @@ func statusNotes(s api.Status) []string {
 	lines = append(lines, notes.lines()...)
 	for _, l := range s.Lowered {
 		lines = append(lines, "synchronous_commit is lowered, so a failover may lose commits: "+l)
+	}
+	if len(s.Unlogged) > 0 {
+		lines = append(lines, "a failover or a restore empties unlogged tables, such as "+strings.Join(s.Unlogged, ", ")+
+			": run ALTER TABLE ... SET LOGGED, or list them in the setting "+databases.DisposableSetting)
 	}
 	return lines
 }

@@ -97,7 +97,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
 	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
-		Certificates: a.host.certs.List, Collations: a.collations.Uses, PendingEdits: a.reload.pendingEdits,
+		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 		Restored: func() *restored.Copy { return a.rollback.Restored() },
 	})

@@ -172,7 +172,8 @@ func TestUnloggedTablesAreNamedOnLeaveAndStop(t *testing.T) {
 	standby.Start()
 	c.AwaitHealthy()
 	c.wantText(c.answerNo(n, "cluster leave "+n.Name), warning, "nothing was done", "exit status 4")
-	c.wantText(standby.Run("cluster", "leave", n.Name).String(), "exit code 0", warning)
+	c.wantText(standby.Run("cluster", "leave", n.Name).String(), "exit code 4", warning)
+	c.wantText(standby.Run("cluster", "leave", n.Name, "--yes").String(), "exit code 0", warning)
 	n.AwaitExit()
 	c.wantText(fill().Run("node", "stop").String(), "exit code 0", warning, "Switched over")
 }

@@ -6,9 +6,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -146,10 +148,20 @@ func TestUnloggedTablesAreNamed(t *testing.T) {
 		c.awaitTrue(n, `SELECT NOT pg_is_in_recovery()`)
 	}
 	for _, args := range [][]string{{"switchover"}, {"restart", "--rolling"}} {
-		r := fill().Run(args...)
+		n := fill()
+		c.wantText(n.Run(args...).String(), "exit code 4", warning, "--yes")
+		c.awaitTrue(n, `SELECT NOT pg_is_in_recovery()`)
+		r := n.Run(append(args, "--yes")...)
 		c.wantText(fmt.Sprint("exit code ", r.Code, r.Stderr), "exit code 0", warning)
 	}
 	if r := c.Node(c.AwaitHealthy().Primary).Run("switchover"); r.Code != 0 || r.Stderr != "" {
 		t.Errorf("with empty tables: %s", r)
+	}
+	n = fill()
+	c.Await("the note in status", func(s api.Status) bool { return slices.Contains(s.Unlogged, `app.public."Cache"`) })
+	c.wantText(n.Run("check", "cluster").String(), "exit code 4", "is not ready for production", `RISK  app.public."Cache"  [unlogged-table]`, "[restore]")
+	n.MustRun("config", "set", `holdfast.disposable_tables=other.*,app.public."Cache"`)
+	if r := n.Run("switchover"); r.Code != 0 || r.Stderr != "" {
+		t.Errorf("with disposable tables: %s", r)
 	}
 }

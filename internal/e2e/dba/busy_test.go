@@ -229,7 +229,7 @@ func TestSlowLogicalPeersKeepTheirConnections(t *testing.T) {
 	// The consumer is still silent, and its socket fills up.
 	primary.Exec("postgres", "ALTER SUBSCRIPTION sub DISABLE")
 	primary.Exec("app", "INSERT INTO public.t SELECT generate_series(1001, 200000)", "SELECT pg_sleep(3)")
-	primary.MustRun("switchover")
+	primary.MustRun("switchover", "--yes")
 	c.Await("the switchover", func(s api.Status) bool { return s.Open && s.Primary != primary.Name })
 }
 

@@ -201,6 +201,22 @@ func TestFailingPreload(t *testing.T) {
 	d.awaitUnwritable(primary, "preload-fails", "logins fail for role app")
 }
 
+func TestMissingLocaleIsNoDamage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	d := &drill{Cluster: clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}}), t: t}
+	primary, standby := d.Primary(), d.Standbys()[0]
+	primary.Exec("postgres", "UPDATE pg_database SET datcollate = 'xx_XX.UTF-8' WHERE datname = 'app'")
+	d.awaitUnwritable(primary, "locale-missing", `"xx_XX.UTF-8"`)
+	d.awaitAlarm(standby, "locale-missing", "database app")
+	if out := primary.Run("pages", "check"); out.Code != 0 {
+		t.Errorf("the page check: %s", out)
+	}
+
+	primary.Exec("postgres", "UPDATE pg_database SET datcollate = 'C' WHERE datname = 'app'")
+	d.awaitWritable()
+	d.awaitReady()
+}
+
 func TestDamagedLibraryAndMissingDictionary(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	d, n := startSingle(t)

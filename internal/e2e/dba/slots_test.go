@@ -3,6 +3,7 @@ package dba
 import (
 	"errors"
 	"net/http"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -126,7 +127,11 @@ func TestLogicalSlotLoss(t *testing.T) {
 	old.Exec("app", "SELECT pg_drop_replication_slot('dropped')")
 	s.awaitTrue(next, inventory+" !~ 'dropped'")
 
-	s.switchTo(next)
+	s.AwaitHealthy()
+	if out := next.Run("switchover", next.Name); out.Code != 4 || !strings.Contains(out.Stderr, "slots: cdc.") {
+		t.Fatalf("a switchover without consent: %s", out)
+	}
+	next.MustRun("switchover", next.Name, "--yes")
 	s.awaitAlarm(next, "slot-missing", ": cdc;")
 	s.awaitAlarm(old, "slot-stale", ": cdc;")
 	old.Exec("app", "SELECT pg_drop_replication_slot('cdc')")

@@ -118,7 +118,7 @@ var table = map[string]Rule{
 		causedBy(NoMajority, MemberDown, StandbyDown, "disk", "start-failed", "link-blocked", "stalled"),
 	"failover-not-ready": critical("If the primary fails now, writes may stop until somebody acts, or a standby may take over with its fault.", readText).withStandbys().blocks(failover).
 		causedBy(NoMajority, NoWrites, MemberDown, StandbyDown, "degraded", "disk", "link-blocked", "config-invalid", "data-directory", "start-failed", "replay-stalled", "replay-broken",
-			"pages-damaged", "extension-missing", "collation-version", "preload-fails", "logins-fail", "connections-full", "agent-sql", "wraparound", "voter-behind", "cert-expiry"),
+			"pages-damaged", "extension-missing", "collation-version", "locale-missing", "preload-fails", "logins-fail", "connections-full", "agent-sql", "wraparound", "voter-behind", "cert-expiry"),
 	"zone-degraded": warning("Commits are in one zone only, and can be lost with it.", "Bring back a standby in another zone.").global().causedBy(NoMajority, MemberDown, StandbyDown),
 	"stalled": critical("Commits hang, because too few standbys acknowledge them.", "Bring back the standbys that the text names. If they are streaming, reduce the write load.").global().blocks(writes|failover).
 		causedBy(NoMajority, MemberDown, StandbyDown, "disk", "link-blocked", "agent-sql"),
@@ -150,7 +150,8 @@ var table = map[string]Rule{
 	"pages-damaged": critical("Queries on this member may fail or miss rows. The other members probably have good copies.", "Follow the steps that `holdfast pages status` prints. On the primary, do so at once.").
 		aboutData().blocks(failover),
 	"extension-missing":   warning("Queries that use the extension fail on this member, also after a failover to it.", "Install the extension's package on this member."),
-	"collation-version":   warning("Queries on this member can miss rows, and unique indexes can accept duplicates.", "Install the primary's C library and ICU, or reindex. See docs/cluster/upgrade.md."),
+	"collation-version":   warning("Queries on this member can miss rows, and unique indexes can accept duplicates.", "Install the primary's C library and ICU, or reindex. See docs/cluster/upgrade.md.").causedBy("locale-missing"),
+	"locale-missing":      critical("No client can connect to that database on this member.", "Install the locale on this member, as with `apt install locales-all`, and run `holdfast restart --rolling`.").blocks(writes),
 	"rows-lost":           critical("Rows may be missing on every member. Backups from before the damage have them.", "Copy them back from a branch, as docs/cluster/damaged-pages.md describes. Then run `holdfast acknowledge rows-lost`.").aboutData(),
 	"page-check-overdue":  warning("Damaged pages may go unnoticed.", "Run `holdfast pages check`."),
 	"wraparound":          critical("Postgres refuses all writes when the IDs run out.", "End what the text names, then run VACUUM.").global().causedBy("long-transaction"),

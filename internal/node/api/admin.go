@@ -84,6 +84,7 @@ const (
 	OpRestartStandby MemberOp = "restart-standby"
 	OpUnlogged       MemberOp = "unlogged-tables"
 	OpAllUnlogged    MemberOp = "all-unlogged-tables"
+	OpLogicalSlots   MemberOp = "logical-slots"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
 	OpDrainForStop   MemberOp = "drain-for-stop"
 	OpAcknowledge    MemberOp = "acknowledge" // Alarm
@@ -105,7 +106,8 @@ type MemberRequest struct {
 type MemberReply struct {
 	Node      string   `json:"node"`
 	Error     string   `json:"error,omitempty"`
-	Problems  []string `json:"problems,omitempty"`   // found by OpTrySettings
+	Problems  []string `json:"problems,omitempty"`   // found by OpTrySettings, or the slots that OpLogicalSlots finds at risk
+	Synced    []string `json:"synced,omitempty"`     // the slots that OpLogicalSlots finds safe on a standby
 	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged or OpAllUnlogged
 	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions

@@ -61,7 +61,8 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 			s.Recovering, s.RecoveryAbandoned = l.Recovering, l.RecoveryAbandoned
 		}
 		if l != nil && l.Node == r.Primary.Node {
-			if s.Lowered, s.Backups = l.Lowered, l.Backups; l.Replay != nil {
+			s.Lowered, s.Unlogged, s.Backups = l.Lowered, l.Unlogged, l.Backups
+			if l.Replay != nil {
 				s.CommitDelay = l.Replay.CommitDelay
 			}
 			end, s.Phase, s.Open = l.Postgres.End, l.Phase, l.Open && l.ClusterState.Epoch == r.Epoch

@@ -37,13 +37,14 @@ type Local struct {
 	Postgres     cluster.Postgres     `json:"postgres"`
 	Alarms       map[string]string    `json:"alarms"`
 	Failovers    []Failover           `json:"failovers"`
-	Seen         int                  `json:"failovers_seen"`      // since the agent started, with those that are no longer kept
-	Lowered      []string             `json:"lowered,omitempty"`   // see Status
-	Startup      string               `json:"beginning,omitempty"` // what it does before there is a cluster state to read, in words
-	Failed       *Failure             `json:"failed,omitempty"`    // see Member
-	Copying      *rebuild.Copy        `json:"copying,omitempty"`   // likewise
-	CatchUp      *catchup.Progress    `json:"catch_up,omitempty"`  // likewise
-	Replay       *observed.Replay     `json:"replay,omitempty"`    // nil from an older agent
+	Seen         int                  `json:"failovers_seen"`            // since the agent started, with those that are no longer kept
+	Lowered      []string             `json:"lowered,omitempty"`         // see Status
+	Unlogged     []string             `json:"unlogged_tables,omitempty"` // see Status
+	Startup      string               `json:"beginning,omitempty"`       // what it does before there is a cluster state to read, in words
+	Failed       *Failure             `json:"failed,omitempty"`          // see Member
+	Copying      *rebuild.Copy        `json:"copying,omitempty"`         // likewise
+	CatchUp      *catchup.Progress    `json:"catch_up,omitempty"`        // likewise
+	Replay       *observed.Replay     `json:"replay,omitempty"`          // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	Recloning         bool   `json:"recloning,omitempty"`          // it is replacing its data directory
@@ -175,8 +176,9 @@ type Status struct {
 	CrossZone  CrossZone     `json:"cross_zone,omitempty"`
 	Paused     bool          `json:"paused"`
 	Degraded   *Degraded     `json:"degraded,omitempty"`
-	Waiting    []string      `json:"waiting"`           // what is being waited for, in words
-	Lowered    []string      `json:"lowered,omitempty"` // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
+	Waiting    []string      `json:"waiting"`                   // what is being waited for, in words
+	Lowered    []string      `json:"lowered,omitempty"`         // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
+	Unlogged   []string      `json:"unlogged_tables,omitempty"` // the first ten that a failover empties, except the disposable ones
 	Members    []Member      `json:"members"`
 	Removed    []string      `json:"removed,omitempty"` // former members
 	Failovers  []Phases      `json:"failovers"`

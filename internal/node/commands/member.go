@@ -57,7 +57,9 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 	case api.OpAllUnlogged:
 		r.Unlogged, err = a.inst.AllUnloggedTables(ctx)
 	case api.OpUnlogged:
-		r.Unlogged, err = a.inst.UnloggedTables(ctx)
+		r.Unlogged, err = a.inst.ValuedUnloggedTables(ctx)
+	case api.OpLogicalSlots:
+		r.Problems, r.Synced, err = a.inst.LogicalSlots(ctx)
 	case api.OpEndSessions:
 		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
 	case api.OpAcknowledge:

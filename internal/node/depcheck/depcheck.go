@@ -39,6 +39,8 @@ const (
 	retryInterval = 2 * time.Second
 	// askTimeout bounds the wait for the primary's status.
 	askTimeout = 700 * time.Millisecond
+	// maxUnlogged keeps the status small.
+	maxUnlogged = 10
 )
 
 // Watcher compares this member's collation versions with the catalog's and the primary's.
@@ -50,12 +52,14 @@ type Watcher struct {
 	inst   *instance.Instance
 
 	own        atomic.Pointer[[]collation.Use]
+	unlogged   atomic.Pointer[[]string]
 	extensions atomic.Pointer[description.Extensions]
 
 	// Used only by Run.
 	primary  []collation.Use
 	lacking  []extension.Lack
 	preload  string
+	noLocale string
 	scanned  int // the postmaster's PID
 	nextScan time.Time
 	asked    cluster.NodeID
@@ -73,6 +77,14 @@ func New(p *process.Process, obs *observe.Observations, client *transport.Client
 func (w *Watcher) Uses() []collation.Use {
 	if own := w.own.Load(); own != nil {
 		return *own
+	}
+	return nil
+}
+
+// Unlogged returns the first unlogged tables that the last scan found, except the disposable ones.
+func (w *Watcher) Unlogged() []string {
+	if tables := w.unlogged.Load(); tables != nil {
+		return *tables
 	}
 	return nil
 }
@@ -95,8 +107,9 @@ func (w *Watcher) Run(ctx context.Context) {
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(problem, lack, w.preload, w.proc.Alarms.Active()[maintainer.AlarmLoginsFail.String()]))
+		w.inst.ReportDependencies(cmp.Or(w.noLocale, problem, lack, w.preload, w.proc.Alarms.Active()[maintainer.AlarmLoginsFail.String()]))
 		w.proc.Alarms.Set(maintainer.AlarmPreloadFails, w.preload)
+		w.proc.Alarms.Set(databases.AlarmLocaleMissing, w.noLocale)
 		w.proc.Alarms.Set(alarmCollationVersion, text)
 		w.proc.Alarms.Set(databases.AlarmExtensionMissing, lackText)
 	}
@@ -113,16 +126,19 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 		w.proc.Log.Debug("cannot read the collation versions and extensions", "error", err)
 		uses, pause = append(uses, w.Uses()...), retryInterval
 		found.Extensions = append(found.Extensions, w.Extensions().InUse...)
-		found.Preload = cmp.Or(found.Preload, w.preload)
+		found.Preload, found.NoLocale = cmp.Or(found.Preload, w.preload), cmp.Or(found.NoLocale, w.noLocale)
 		for _, l := range w.lacking {
 			if !slices.Contains(found.Lacking, l) {
 				found.Lacking = append(found.Lacking, l)
 			}
 		}
 	}
+	if err == nil {
+		w.unlogged.Store(new(found.Unlogged[:min(len(found.Unlogged), maxUnlogged)]))
+	}
 	w.noteExtensions(found.Extensions)
-	w.lacking, w.preload = found.Lacking, found.Preload
-	if len(w.lacking) > 0 || w.preload != "" { // somebody is waiting for the alarm to end
+	w.lacking, w.preload, w.noLocale = found.Lacking, found.Preload, found.NoLocale
+	if len(w.lacking) > 0 || w.preload != "" || w.noLocale != "" { // somebody is waiting for the alarm to end
 		pause = retryInterval
 	}
 	w.own.Store(new(collation.Distinct(uses)))

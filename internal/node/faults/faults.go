@@ -51,7 +51,7 @@ func newFault(kind, node, source, text string) notify.Fault {
 }
 
 // ofStandbysOnly are the obstacles to a failover that do not matter on the primary.
-var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "preload-fails", "extension-missing", "collation-version", "pages-damaged"}
+var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "preload-fails", "locale-missing", "extension-missing", "collation-version", "pages-damaged"}
 
 // mayHinderFailover is false for a warning of what would happen later, such as at a restart.
 func mayHinderFailover(s api.Status, f notify.Fault) bool {
@@ -287,10 +287,16 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 			text += ". On " + m.Node + ", " + m.Crash.Text
 		}
 	}
+	if len(s.Unlogged) > 0 {
+		text += ". That emptied the unlogged tables, such as " + strings.Join(s.Unlogged, ", ")
+	}
 	f := newFault(alarm.PrimaryChanged, "", "", text)
 	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", alarm.PrimaryChanged, p.Epoch, p.To), true
 	if p.Planned {
 		f.Severity, f.Planned, f.Meaning, f.Action = notify.Info, string(api.PlanSwitchover), "Every commit was kept.", "None. This was a planned switchover."
+		if len(s.Unlogged) > 0 {
+			f.Meaning, f.Action = "Every commit to a logged table was kept.", "Refill those tables if the application needs their rows. This was a planned switchover."
+		}
 	}
 	return f
 }

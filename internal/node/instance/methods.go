@@ -169,6 +169,12 @@ func (i *Instance) ReportDependencies(problem string) { i.checker.ReportDependen
 func (i *Instance) UnloggedTables(ctx context.Context) ([]string, error) {
 	return i.databases.UnloggedTables(ctx)
 }
+func (i *Instance) ValuedUnloggedTables(ctx context.Context) ([]string, error) {
+	return i.databases.ValuedUnloggedTables(ctx)
+}
+func (i *Instance) LogicalSlots(ctx context.Context) (atRisk, synced []string, err error) {
+	return i.slots.LogicalSlots(ctx)
+}
 func (i *Instance) AllUnloggedTables(ctx context.Context) ([]string, error) {
 	return i.databases.AllUnloggedTables(ctx)
 }

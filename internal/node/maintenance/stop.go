@@ -35,6 +35,9 @@ const (
 	archiveWithin   = 5 * time.Second
 )
 
+// costWithin is part of handOverWithin.
+const costWithin = 5 * time.Second
+
 // StopNode prepares this host for a shutdown: it switches over if it can, then stops the agent
 // and Postgres. The agent goes first, because it would restart Postgres.
 func StopNode(ctx context.Context, o process.Options, progress io.Writer) error {
@@ -144,9 +147,7 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 	if !canSwitchOver(s) {
 		return errors.New("no standby can be promoted")
 	}
-	if text, _ := agent.UnloggedWarning(ctx, s); text != "" {
-		fmt.Fprintln(progress, text)
-	}
+	tellCost(ctx, agent, s, progress)
 	_, _ = agent.Command(ctx, cluster.Command{Kind: cluster.Drain}) // so that it does not become synchronous afterwards
 	after, err := agent.Switchover(ctx, s, admin.SwitchoverOptions{Retry: settleWithin, Timeout: 3 * settleWithin})
 	if err == nil {
@@ -155,6 +156,15 @@ func handOver(ctx context.Context, agent admin.Client, progress io.Writer) error
 		return errors.New("too few other members are running")
 	}
 	return err
+}
+
+// tellCost names what the switchover loses. A shutdown cannot ask.
+func tellCost(ctx context.Context, agent admin.Client, s api.Status, progress io.Writer) {
+	ctx, cancel := context.WithTimeout(ctx, costWithin)
+	defer cancel()
+	if text := agent.SwitchoverCost(ctx, s, ""); text != "" {
+		fmt.Fprintln(progress, text)
+	}
 }
 
 // drain takes this node out of the synchronous standbys, so that commits do not wait for it.

@@ -47,6 +47,7 @@ type Sources struct {
 	Proxies *proxyhub.Hub
 
 	Certificates      func() []api.Certificate
+	Unlogged          func() []string
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
 	Restored          func() *restored.Copy // the copy that a rollback may elect
@@ -93,6 +94,7 @@ func (r *Reporter) Local() api.Local {
 		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
+		l.Unlogged = r.sources.Unlogged()
 		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()
 		if v.Open {
 			l.Unproven = r.inst.Unproven()

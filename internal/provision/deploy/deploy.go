@@ -43,6 +43,7 @@ type Options struct {
 	Notify     notify.Settings // if enabled, it replaces the section of every node.yaml
 	Upgrade    bool            // replace holdfast and PostgreSQL's minor release on the members
 	Reboot     bool            // with Upgrade, also reboot each
+	AcceptLoss bool            // with Upgrade, switch over although that empties unlogged tables or loses logical slots
 	Timeout    time.Duration   // for each wait of an upgrade
 	Progress   func(text string)
 }

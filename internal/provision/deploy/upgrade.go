@@ -240,7 +240,15 @@ func (d *Deployment) switchOver(ctx context.Context, n *node) error {
 	if !wait.Sleep(ctx, resendWithin-time.Since(d.agentStarted)) {
 		return ctx.Err()
 	}
-	return d.command(ctx, n, "switchover")
+	args := []string{"switchover"}
+	if d.AcceptLoss {
+		args = append(args, "--yes")
+	}
+	// The other members are upgraded by now, so their program knows what needs consent.
+	if i := slices.IndexFunc(d.nodes, func(o *node) bool { return o != n && o.found.started() }); i >= 0 {
+		n = d.nodes[i]
+	}
+	return d.command(ctx, n, args...)
 }
 
 func (d *Deployment) restartAgent(ctx context.Context, n *node) error {

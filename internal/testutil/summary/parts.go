@@ -26,7 +26,7 @@ var parts = map[string]part{
 
 	"cluster": {parallel: 1, guards: []guard{
 		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
-			DamagedLibraryAndMissingDictionary MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
+			DamagedLibraryAndMissingDictionary MissingLocaleIsNoDamage MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
 		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
 		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},

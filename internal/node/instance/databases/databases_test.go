@@ -29,6 +29,12 @@ func TestAppAndUnloggedTables(t *testing.T) {
 	if got, err := db.UnloggedTables(t.Context()); err != nil || !slices.Equal(got, []string{"postgres.public.filled"}) {
 		t.Errorf("unlogged tables with rows: %v, %v", got, err)
 	}
+	for setting, want := range map[string][]string{"": {"postgres.public.filled"}, "shop.*": {"postgres.public.filled"}, "shop.*, postgres.public.fil*": nil} {
+		p.Exec("a", "ALTER DATABASE postgres SET "+databases.DisposableSetting+" = '"+setting+"'")
+		if got, err := db.ValuedUnloggedTables(t.Context()); err != nil || !slices.Equal(got, want) {
+			t.Errorf("with %q as disposable: %v, %v", setting, got, err)
+		}
+	}
 }
 
 func TestInitSQL(t *testing.T) {

@@ -3,9 +3,11 @@ package databases
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
@@ -18,11 +20,16 @@ import (
 // AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
 var AlarmExtensionMissing = alarm.Define("extension-missing")
 
+// AlarmLocaleMissing is raised while Dependencies.NoLocale is not empty.
+var AlarmLocaleMissing = alarm.Define("locale-missing")
+
 // Dependencies is what the databases need from their host.
 type Dependencies struct {
 	Collations []collation.Use  // on which indexes depend, with this server's versions
 	Extensions []string         // in use, once for each database
 	Lacking    []extension.Lack // extensions whose files are not here
+	NoLocale   string           // names a database that refuses every login, because its locale is not installed
+	Unlogged   []string         // tables that a failover empties, except the disposable ones
 	Preload    string           // why the logins of a database or role fail
 }
 
@@ -38,6 +45,10 @@ func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err er
 	if err != nil {
 		return all, err
 	}
+	var disposable string
+	if err := c.QueryRow(ctx, disposableSQL).Scan(&disposable); err != nil {
+		return all, err
+	}
 	all.Preload, err = extension.FailingPreload(ctx, c)
 	for _, database := range databases {
 		cfg := c.Config()
@@ -46,12 +57,14 @@ func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err er
 			err = fmt.Errorf("database %s: %w", database, failed)
 		}
 	}
+	all.Unlogged = withoutDisposable(all.Unlogged, disposable)
 	return all, err
 }
 
 func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	c, err := pgsession.Open(ctx, cfg)
-	if collation.IsUnavailable(err) {
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && collation.IsUnavailable(err) {
+		d.NoLocale = cmp.Or(d.NoLocale, fmt.Sprintf("logins fail for database %s, because this host lacks its locale (%s)", cfg.Database, cmp.Or(refusal.Detail, refusal.Message)))
 		d.Collations = append(d.Collations, collation.Use{OID: collation.DefaultOID, Database: cfg.Database, Actual: collation.Unavailable})
 		return nil
 	} else if err != nil {
@@ -65,5 +78,7 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	inUse, lacking, failed := extension.Check(ctx, c)
 	d.Extensions = append(d.Extensions, inUse...)
 	d.Lacking = append(d.Lacking, lacking...)
-	return cmp.Or(err, failed)
+	unlogged, unlisted := listUnlogged(ctx, c, true)
+	d.Unlogged = append(d.Unlogged, unlogged...)
+	return cmp.Or(err, failed, unlisted)
 }

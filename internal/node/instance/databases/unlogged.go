@@ -3,6 +3,9 @@ package databases
 import (
 	"context"
 	"fmt"
+	"path"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,6 +25,32 @@ func (db *Databases) UnloggedTables(ctx context.Context) ([]string, error) {
 // AllUnloggedTables also returns the empty ones.
 func (db *Databases) AllUnloggedTables(ctx context.Context) ([]string, error) {
 	return db.unloggedTables(ctx, true)
+}
+
+// DisposableSetting lists the unlogged tables that planned work may empty without asking.
+const DisposableSetting = "holdfast.disposable_tables"
+
+// ValuedUnloggedTables is UnloggedTables without those in DisposableSetting.
+func (db *Databases) ValuedUnloggedTables(ctx context.Context) ([]string, error) {
+	var disposable string
+	if err := db.sessions.WithNew(ctx, func(c *pgx.Conn) error { return c.QueryRow(ctx, disposableSQL).Scan(&disposable) }); err != nil {
+		return nil, err
+	}
+	tables, err := db.UnloggedTables(ctx)
+	return withoutDisposable(tables, disposable), err
+}
+
+const disposableSQL = "SELECT coalesce(current_setting('" + DisposableSetting + "', true), '')"
+
+// withoutDisposable drops the tables that match one of the setting's patterns, which commas separate.
+func withoutDisposable(tables []string, setting string) []string {
+	return slices.DeleteFunc(tables, func(table string) bool {
+		return slices.ContainsFunc(strings.Split(setting, ","), func(pattern string) bool {
+			pattern = strings.TrimSpace(pattern)
+			matches, _ := path.Match(pattern, table)
+			return matches || pattern == table
+		})
+	})
 }
 
 func (db *Databases) unloggedTables(ctx context.Context, all bool) (tables []string, err error) {
@@ -50,6 +79,10 @@ func unloggedIn(ctx context.Context, like *pgx.Conn, database string, all bool) 
 		return nil, err
 	}
 	defer session.Close(c)
+	return listUnlogged(ctx, c, all)
+}
+
+func listUnlogged(ctx context.Context, c *pgx.Conn, all bool) (tables []string, err error) {
 	rows, _ := c.Query(ctx, unloggedSQL, all)
 	candidates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct{ Quoted, Name string }])
 	for _, t := range candidates {

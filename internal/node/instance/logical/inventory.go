@@ -93,8 +93,19 @@ func (inv Inventory) Leftovers(slots []Slot) (superseded, stale []string) {
 }
 
 // Unsynced names the failover slots that promoting a standby with these slots would lose.
-func (inv Inventory) Unsynced(slots []Slot) []string {
-	return slices.DeleteFunc(slices.Clone(inv.Failover), func(name string) bool {
-		return slices.ContainsFunc(slots, func(s Slot) bool { return s.Name == name && s.Synced && !s.Invalid })
-	})
+func (inv Inventory) Unsynced(slots []Slot) []string { return Without(inv.Failover, Synced(slots)) }
+
+// Synced names the slots that a standby would keep if it were promoted.
+func Synced(slots []Slot) (names []string) {
+	for _, s := range slots {
+		if s.Synced && !s.Invalid {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// Without returns the names that are not in kept.
+func Without(names, kept []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(kept, name) })
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 )
 
 var (
@@ -116,4 +117,34 @@ func (ls *logicalSlots) configure(inUse bool, f ServerFacts, physical []memberSl
 	}
 	ls.postmaster.Reload()
 	return nil
+}
+
+// LogicalSlots returns a primary's valid logical slots. On a standby it returns those in the primary's
+// inventory that a promotion would lose, and those that it would keep.
+func (m *Manager) LogicalSlots(ctx context.Context) (atRisk, synced []string, err error) {
+	c, err := m.sessions.Connect(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer session.Close(c)
+	var standby bool
+	var system string
+	if err := c.QueryRow(ctx, "SELECT pg_is_in_recovery(), system_identifier::text FROM pg_control_system()").Scan(&standby, &system); err != nil {
+		return nil, nil, err
+	}
+	slots, err := logical.Slots(ctx, c, m.Major)
+	if err != nil {
+		return nil, nil, err
+	}
+	if standby {
+		inv, err := logical.Load(ctx, c, system)
+		synced = logical.Synced(slots)
+		return logical.Without(inv.Slots, synced), synced, err
+	}
+	for _, s := range slots {
+		if !s.Invalid {
+			atRisk = append(atRisk, s.Name)
+		}
+	}
+	return atRisk, nil, nil
 }
