@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -66,22 +67,9 @@ func isArchiveOf(c *config.Node, name string) bool {
 	return name == c.Cluster
 }
 
-// openLatest follows major upgrades that this host has missed, as after the loss of its disk.
-func openLatest(ctx context.Context, o archive.Options) (a *archive.Archive, err error) {
-	for range postgres.MaxMajor - postgres.MinMajor + 1 {
-		if a, err = archive.OpenURL(ctx, o); err != nil {
-			return nil, err
-		}
-		if o.URL, _ = a.Successor(ctx); o.URL == "" { // the command itself reports a bucket that is down
-			break
-		}
-	}
-	return a, nil
-}
-
 // openCurrent is open for a restore. On a member it first brings the archive up to date.
-func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error) {
-	a, err := f.open(ctx)
+func (f *archiveFlags) openCurrent(ctx context.Context, wanted restore.Options) (*archive.Archive, error) {
+	a, err := f.openNamed(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +78,7 @@ func (f *archiveFlags) openCurrent(ctx context.Context) (*archive.Archive, error
 	} else {
 		f.tell(ctx, a, backup.OpFlush)
 	}
-	return a, nil
+	return f.follow(ctx, a, wanted)
 }
 
 // tell sends a request to the archive's cluster, if this host is a member. The cluster may be

@@ -27,6 +27,7 @@ type archiveFlags struct {
 	options   archive.Options
 	pathStyle bool
 	config    string
+	old       bool // do not follow major upgrades
 	env       Env
 }
 
@@ -36,6 +37,7 @@ func (f *archiveFlags) register(cmd *cobra.Command, env Env) {
 	cmd.Flags().StringVar(&f.options.URL, "from", "", "the archive, as `URL/CLUSTER`: s3://bucket/prefix/shop or file:///backups/shop")
 	f.registerAccess(cmd, "")
 	cmd.Flags().StringVar(&f.options.AgeIdentityFile, "age-identity-file", "", "`file` with the private key of an encrypted archive")
+	cmd.Flags().BoolVar(&f.old, "old-archive", false, "use the named archive even if a major upgrade has ended it")
 }
 
 // registerAccess adds the flags of bucket.Options other than the URL.
@@ -53,7 +55,35 @@ func (f *archiveFlags) registerAccess(cmd *cobra.Command, prefix string) {
 	flags.StringVar(&o.Profile, prefix+"aws-profile", "", "`name` of the profile in the AWS credentials file")
 }
 
-func (f *archiveFlags) open(ctx context.Context) (*archive.Archive, error) {
+// open returns the archive that has what wanted names, and otherwise the one with the latest commits.
+// It waits for the bucket as wanted.Wait says.
+func (f *archiveFlags) open(ctx context.Context, wanted restore.Options) (*archive.Archive, error) {
+	named, err := f.openNamed(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return f.follow(ctx, named, wanted)
+}
+
+// follow applies restore.ChooseArchive, unless --old-archive is given.
+func (f *archiveFlags) follow(ctx context.Context, named *archive.Archive, wanted restore.Options) (*archive.Archive, error) {
+	if f.old {
+		return named, nil
+	}
+	var done func()
+	wanted.Progress, done = archiveProgress(f.env)
+	a, err := restore.ChooseArchive(wanted.Progress.WaitOutOutages(ctx, wanted.Wait), named, wanted)
+	done()
+	if err == nil && a != named {
+		fmt.Fprintf(f.env.Stderr, "Using %s, which continues %s after a major upgrade.\n", a.URL(), named.URL())
+	}
+	return a, archiveError(err)
+}
+
+// noWait is a restore.Options.Wait for the commands that fail at once while the bucket is down.
+const noWait = -1
+
+func (f *archiveFlags) openNamed(ctx context.Context) (*archive.Archive, error) {
 	o, err := f.resolved()
 	if err != nil {
 		return nil, err
@@ -65,15 +95,12 @@ func (f *archiveFlags) open(ctx context.Context) (*archive.Archive, error) {
 		}
 		o.URL = (&url.URL{Scheme: "file", Path: dir}).String()
 	}
-	if f.options.URL == "" && f.env.Getenv != nil {
-		return openLatest(ctx, o)
-	}
 	return archive.OpenURL(ctx, o)
 }
 
 // load opens the archive and lists it along a timeline; 0 is the latest.
 func (f *archiveFlags) load(ctx context.Context, timeline xlog.Timeline) (*archive.Archive, *archive.Catalog, error) {
-	a, err := f.open(ctx)
+	a, err := f.open(ctx, restore.Options{Timeline: timeline, Wait: noWait})
 	if err != nil {
 		return nil, nil, err
 	}

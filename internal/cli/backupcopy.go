@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -49,15 +51,15 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "copy --to URL/CLUSTER",
 		Short:   "Copy an archive to another bucket",
-		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.",
+		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.\nAfter a major upgrade, the copy continues beside the destination, as the archive does.",
 		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
 		Args:    wantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if to.options.URL == "" {
 				return errors.New("name the destination with --to URL/CLUSTER")
 			}
-			src, srcErr := from.open(cmd.Context())
-			dst, err := to.open(cmd.Context())
+			src, srcErr := from.openNamed(cmd.Context())
+			dst, err := to.openNamed(cmd.Context())
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
 			}
@@ -68,10 +70,9 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
 				return archiveError(err)
 			}
-			show, done := archiveProgress(env)
-			copied, err := archive.Copy(show.WaitOutOutages(cmd.Context(), wait), dst, src, show)
-			if done(); err != nil {
-				return archiveError(err)
+			dst, copied, err := from.copyArchive(cmd.Context(), dst, src, wait)
+			if err != nil {
+				return err
 			}
 			c, err := dst.Load(cmd.Context(), 0)
 			if err != nil {
@@ -90,6 +91,28 @@ func newBackupCopyCmd(env Env) *cobra.Command {
 	waitFlag(cmd, &wait)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+// copyArchive follows major upgrades on both sides, and returns the archive that it has written to.
+func (f *archiveFlags) copyArchive(ctx context.Context, dst, src *archive.Archive, wait time.Duration) (_ *archive.Archive, copied archive.CopyResult, err error) {
+	if src, err = f.follow(ctx, src, restore.Options{Wait: wait}); err != nil {
+		return nil, copied, err
+	}
+	if dst, err = f.follow(ctx, dst, restore.Options{Wait: wait}); err != nil {
+		return nil, copied, err
+	}
+	if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
+		return nil, copied, fmt.Errorf("%w: name another place with --to", err)
+	}
+	show, done := archiveProgress(f.env)
+	defer done()
+	ctx = show.WaitOutOutages(ctx, wait)
+	if f.old {
+		copied, err = archive.Copy(ctx, dst, src, show)
+	} else {
+		dst, copied, err = archive.CopyAcrossUpgrade(ctx, dst, src, show)
+	}
+	return dst, copied, archiveError(err)
 }
 
 // copyReport is the JSON of `backup copy`.

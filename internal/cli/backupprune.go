@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -119,7 +120,7 @@ func newBackupPinCmd(env Env) *cobra.Command {
 		Example: "  holdfast backup pin 20260301T020000 --from s3://backups/pg/shop",
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := from.open(cmd.Context())
+			a, err := from.open(cmd.Context(), restore.Options{Backup: args[0], Wait: noWait})
 			if err != nil {
 				return err
 			}

@@ -28,13 +28,13 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 		Example: "  holdfast backup verify --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop --checksums-only",
 		Args:    wantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := from.open(cmd.Context())
-			if err != nil {
-				return err
-			}
 			o := restore.VerifyOptions{Options: recovery.options, ChecksumsOnly: checksumsOnly}
 			if len(args) > 0 {
 				o.Backup = args[0]
+			}
+			a, err := from.open(cmd.Context(), o.Options)
+			if err != nil {
+				return err
 			}
 			if o.BinDir == "" {
 				o.BinDir = from.binDir(cmd.Context())

@@ -61,11 +61,11 @@ func (f *branchFlags) createCmd() *cobra.Command {
 		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"`,
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := from.openCurrent(cmd.Context())
+			o := recovery.options
+			a, err := from.openCurrent(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			o := recovery.options
 			announceTarget(f.env, a, o.Target)
 			if o.BinDir == "" {
 				o.BinDir = from.binDir(cmd.Context())

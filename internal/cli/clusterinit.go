@@ -113,7 +113,7 @@ func runClusterInit(ctx context.Context, env Env, o clusterInit, name string) er
 	if err := o.archives.apply(&o.spec); err != nil {
 		return err
 	}
-	inherited := readInheritance(ctx, o.archives.from.options, o.archives.to.options)
+	inherited := readInheritance(ctx, o.archives.from.options, o.archives.to.options, o.archives.recovery.options.Target)
 	if err := o.completeSpec(inherited); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/description"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
@@ -37,12 +38,12 @@ type inheritance struct {
 var flagOfKey = map[string]string{"profile": "profile", "mode": "mode", "k": "k", "cross_zone": "cross-zone", "postgres.hba": "hba", "notify": "notify"}
 
 // readInheritance returns nil without --from-archive. A description that cannot be read is a difference.
-func readInheritance(ctx context.Context, from, to archive.Options) *inheritance {
+func readInheritance(ctx context.Context, from, to archive.Options, target restore.Target) *inheritance {
 	if from.URL == "" {
 		return nil
 	}
 	h := &inheritance{Carried: []string{}, Differences: []description.Difference{}}
-	err := h.read(ctx, from)
+	err := h.read(ctx, from, target)
 	if err == nil {
 		h.Read, h.Major = true, h.old.Major
 		return h
@@ -68,11 +69,14 @@ func readInheritance(ctx context.Context, from, to archive.Options) *inheritance
 	return h
 }
 
-func (h *inheritance) read(ctx context.Context, from archive.Options) error {
+func (h *inheritance) read(ctx context.Context, from archive.Options, target restore.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, descriptionTimeout)
 	defer cancel()
 	a, err := archive.OpenURL(ctx, from)
 	if err != nil {
+		return err
+	}
+	if a, err = restore.ChooseArchive(ctx, a, restore.Options{Target: target}); err != nil {
 		return err
 	}
 	data, storedAt, err := a.ReadDescription(ctx)

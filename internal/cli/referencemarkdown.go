@@ -27,7 +27,7 @@ type flagGroup struct {
 // flagGroups are matched in order, and a flag belongs to the first group that matches.
 var flagGroups = []flagGroup{
 	{name: "admin", model: "pause", flags: "config json"},
-	{name: "archive", model: "restore", flags: "from config age-identity-file"},
+	{name: "archive", model: "restore", flags: "from config age-identity-file old-archive"},
 	{name: "bucket", model: "restore", flags: "endpoint credentials-file aws-profile ca-file path-style region"},
 	{name: "restore", model: "restore", flags: "backup timeline jobs pg-bin set user wait"},
 	{name: "target", model: "restore", flags: "to-time to-name to-lsn before-xid"},

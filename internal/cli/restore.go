@@ -145,7 +145,7 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			if o.Dir == "" {
 				return errors.New("name a new or empty directory with --to DIR")
 			}
-			a, err := from.openCurrent(cmd.Context())
+			a, err := from.openCurrent(cmd.Context(), o)
 			if err != nil {
 				return err
 			}

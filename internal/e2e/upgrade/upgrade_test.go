@@ -87,7 +87,10 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 		t.Errorf("the restored ledger has %s rows, want %s", got, c.Primary().Exec(app, rows))
 	}
 	c.expect(primary, 1, []string{"restore", "--to", filepath.Join(c.Dir, "early"), "--to-time", beforeUpgrade.Format(time.RFC3339Nano)}, "use --from "+c.archive+"/test, which needs PostgreSQL "+c.old)
-	r, got := c.queryRestored(c.BinDir, "SELECT max(id) FROM ledger", "--from", c.archive+"/"+clustertest.Name)
+	if _, got := c.queryRestored(c.bin, rows, "--from", c.archive+"/"+clustertest.Name); got != c.Primary().Exec(app, rows) {
+		t.Errorf("a restore of the old URL has %s rows, want %s", got, c.Primary().Exec(app, rows))
+	}
+	r, got := c.queryRestored(c.BinDir, "SELECT max(id) FROM ledger", "--from", c.archive+"/"+clustertest.Name, "--old-archive")
 	if !strings.Contains(r.Stdout, "later commits are in "+c.archive+"/test-pg18") {
 		t.Error("the restore of the old archive does not name the new one")
 	}

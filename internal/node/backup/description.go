@@ -16,12 +16,12 @@ const descriptionWait = time.Minute
 func SourceDescription(ctx context.Context, c config.FromArchive) (description.Description, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*descriptionWait)
 	defer cancel()
-	o, _, _ := SourceOptions(c) // the restore has checked the target
-	a, err := archive.OpenURL(ctx, o)
+	ctx = archive.ProgressFunc(nil).WaitOutOutages(ctx, descriptionWait)
+	a, _, err := openSource(ctx, c)
 	if err != nil {
 		return description.Description{}, err
 	}
-	data, _, err := a.ReadDescription(archive.ProgressFunc(nil).WaitOutOutages(ctx, descriptionWait))
+	data, _, err := a.ReadDescription(ctx)
 	if err != nil {
 		return description.Description{}, err
 	}

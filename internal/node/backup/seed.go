@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -102,18 +101,25 @@ func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, e
 	return o, t, err
 }
 
+// openSource returns the archive that from_archive means, which a major upgrade may have moved.
+func openSource(ctx context.Context, c config.FromArchive) (*archive.Archive, restore.Target, error) {
+	o, target, err := SourceOptions(c)
+	if err != nil {
+		return nil, target, err
+	}
+	named, err := archive.OpenURL(ctx, o)
+	if err != nil {
+		return nil, target, err
+	}
+	a, err := restore.ChooseArchive(ctx, named, restore.Options{Target: target})
+	return a, target, err
+}
+
 // RestoreFirst restores the first data directory of a new cluster. The directory appears only
 // when it is complete, so an interrupted restore starts over.
 func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tablespacePrefix string, progress archive.ProgressFunc) error {
-	o, target, err := SourceOptions(c)
+	a, target, err := openSource(ctx, c)
 	if err != nil {
-		return err
-	}
-	a, err := archive.OpenURL(ctx, o)
-	if err != nil {
-		return err
-	}
-	if err := checkCurrent(ctx, a, c); err != nil {
 		return err
 	}
 	// This fails early on a directory that the result could not replace.
@@ -166,11 +172,10 @@ func (s *Service) restorePastDamage(ctx context.Context, a *archive.Archive, o r
 
 // CheckSource checks that from_archive names an archive with a backup that the programs in binDir can restore.
 func CheckSource(ctx context.Context, c config.FromArchive, binDir, osUser string) error {
-	o, _, err := SourceOptions(c)
-	if err != nil || o.URL == "" {
-		return err
+	if c.URL == "" {
+		return nil
 	}
-	a, err := archive.OpenURL(ctx, o)
+	a, _, err := openSource(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -181,7 +186,7 @@ func CheckSource(ctx context.Context, c config.FromArchive, binDir, osUser strin
 	if err == nil && len(catalog.Ranges()) == 0 {
 		err = fmt.Errorf("%w in %s", archive.ErrNoBackup, a.URL())
 	}
-	if err = cmp.Or(checkCurrent(ctx, a, c), err); err != nil {
+	if err != nil {
 		return err
 	}
 	_, newest, _ := summarize(catalog)

@@ -48,15 +48,3 @@ func CheckEmpty(ctx context.Context, c config.Archive, name string) (url string,
 	}
 	return url, nil
 }
-
-// checkCurrent refuses a restore to the end of an archive that a major upgrade has superseded.
-func checkCurrent(ctx context.Context, a *archive.Archive, c config.FromArchive) error {
-	if c.ToTime != "" || c.ToLSN != "" || c.ToName != "" || c.BeforeXID != 0 {
-		return nil
-	}
-	next, err := a.Successor(ctx)
-	if next != "" {
-		return fmt.Errorf("%s ends at a major upgrade, and later commits are in %s: use that URL, or set to_time for an earlier state", a.URL(), next)
-	}
-	return err
-}
