@@ -28,5 +28,5 @@ func TestRestoreUndoesDropDatabase(t *testing.T) {
 	}
 
 	check(t, s.store.PutVerification(t.Context(), archive.Verification{Backup: b.ID, Failure: "pg_amcheck"}))
-	s.holdfast(0, "failed its last verification", "restore", "--to", s.newPath())
+	s.holdfast(exitRefused, "failed its last verification", "restore", "--to", s.newPath())
 }

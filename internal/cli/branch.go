@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
+	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
@@ -34,7 +35,7 @@ func newBranchCmd(env Env) *cobra.Command {
 		Use:   "branch",
 		Short: "Run writable copies of a database from its archive",
 		Long: `A branch is a full copy of the database that runs on another port of this host.
-It never writes to the archive, and its subscriptions are disabled.
+It never writes to the archive, and its subscriptions and scheduled jobs are off.
 
 Branches live in --dir, $HOLDFAST_BRANCHES, /var/lib/holdfast-branches for root,
 or ~/.local/share/holdfast/branches.`,
@@ -76,12 +77,18 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			if done(); err != nil {
 				return archiveError(err)
 			}
-			return printResult(f.env, f.asJSON, b, printBranch)
+			if err := printResult(f.env, f.asJSON, b, printBranch); err != nil {
+				return err
+			}
+			// A branch is how people read the commits of a history that their cluster has left.
+			accepted := append(recovery.accept, string(restore.OtherHistory))
+			return refuseLosses(b.Losses, accepted, "Branch "+b.Name+" is kept until you drop it.")
 		},
 	}
 	from.register(cmd, f.env)
 	recovery.register(cmd, f.env)
 	recovery.registerTarget(cmd)
+	recovery.registerAcceptLoss(cmd)
 	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")
 	return cmd
 }

@@ -36,6 +36,7 @@ func (f *initArchiveFlags) register(cmd *cobra.Command) {
 	f.from.registerAccess(cmd, "from-")
 	flags.StringVar(&f.from.options.AgeIdentityFile, "from-age-identity-file", "", "`file` with the private key, if --from-archive is encrypted")
 	f.recovery.registerTarget(cmd)
+	f.recovery.registerAcceptLoss(cmd)
 }
 
 // setArchiveURL refuses an empty value, as from an unset shell variable.
@@ -55,6 +56,7 @@ func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, FullEvery: f.full, VerifyEvery: f.verify}
 	s.Archive.CopyTo.URL = f.copyTo
 	s.FromArchive = config.FromArchive{Options: from.Options, AgeIdentityFile: from.AgeIdentityFile, ToName: target.Name, BeforeXID: int64(target.BeforeXID)}
+	s.FromArchive.AcceptLoss = f.recovery.accept
 	if !target.Time.IsZero() {
 		s.FromArchive.ToTime = target.Time.Format(time.RFC3339Nano)
 	} else if target.LSN != 0 {
@@ -63,8 +65,8 @@ func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
 	switch {
 	case to.URL == "" && !reflect.ValueOf(s.Archive).IsZero():
 		return errors.New("the --archive-* flags need --archive URL")
-	case from.URL == "" && s.FromArchive != config.FromArchive{}:
-		return errors.New("a restore target and the --from-* flags need --from-archive URL/CLUSTER")
+	case from.URL == "" && !reflect.ValueOf(s.FromArchive).IsZero():
+		return errors.New("a restore target, --accept-loss and the --from-* flags need --from-archive URL/CLUSTER")
 	}
 	if err := to.Validate(); to.URL != "" && err != nil {
 		return fmt.Errorf("--archive: %w", err)

@@ -28,6 +28,7 @@ type rollbackCmd struct {
 	target                     restore.Options
 	typed                      string // the flags that name the target
 	ageIdentityFile            string
+	acceptLoss                 []string
 	dryRun, yes, abort, asJSON bool
 }
 
@@ -44,7 +45,7 @@ func newClusterRollbackCmd(env Env) *cobra.Command {
 		Example: "  holdfast cluster rollback --to-time \"14:30 UTC\"\n  holdfast cluster rollback --before-xid 7421 --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			b.target, b.typed, b.Progress = recovery.options, recovery.typedTarget(), env.Stderr
+			b.target, b.typed, b.acceptLoss, b.Progress = recovery.options, recovery.typedTarget(), recovery.accept, env.Stderr
 			if b.abort && (b.dryRun || b.typed != "") {
 				return errors.New("--abort takes no target and no --dry-run")
 			}
@@ -56,6 +57,7 @@ func newClusterRollbackCmd(env Env) *cobra.Command {
 	}
 	f.flags(cmd)
 	recovery.registerTarget(cmd)
+	recovery.registerAcceptLoss(cmd)
 	timelineFlag(cmd, &recovery.options.Timeline)
 	flags := cmd.Flags()
 	flags.StringVar(&recovery.options.Backup, "backup", "", "`ID` of the base backup (default: the newest that fits)")
@@ -108,6 +110,12 @@ func (b rollbackCmd) run(ctx context.Context) error {
 	start, plan, err := b.prepare(ctx, s.Cluster)
 	if err != nil {
 		return err
+	}
+	if refusal := refuseLosses(plan.Losses, b.acceptLoss, "Nothing has changed. "+copyStays); refusal != nil {
+		if err := printResult(b.env, b.asJSON, plan, func(w io.Writer, plan rollbackPlan) { plan.print(w) }); err != nil {
+			return err
+		}
+		return refusal
 	}
 	if b.dryRun {
 		return printResult(b.env, b.asJSON, plan, func(w io.Writer, plan rollbackPlan) {

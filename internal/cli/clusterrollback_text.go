@@ -22,12 +22,15 @@ type rollbackPlan struct {
 	Copies   []string `json:"copies"` // the members that have one
 	Notes    []string `json:"notes,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
+
+	Losses restore.Losses `json:"losses,omitempty"`
 }
 
 func newRollbackPlan(at restore.Location, members []api.RollbackMember, preview api.Preview) rollbackPlan {
 	own := members[0].Copy
-	plan := rollbackPlan{To: api.PositionOf(own.End), Backup: own.Backup, Preview: preview, Notes: at.Notes}
-	plan.Warnings = slices.Compact(slices.Concat(at.Warnings, own.Warnings))
+	plan := rollbackPlan{To: api.PositionOf(own.End), Backup: own.Backup, Preview: preview, Notes: at.Notes, Losses: at.Losses}
+	ofCopyOnly := slices.DeleteFunc(slices.Clone(own.Warnings), func(text string) bool { return slices.Contains(at.Warnings, text) })
+	plan.Warnings = slices.Concat(at.Warnings, ofCopyOnly)
 	for _, m := range members {
 		if m.Copy != nil {
 			plan.Copies = append(plan.Copies, m.Node)

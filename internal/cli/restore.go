@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -25,6 +26,23 @@ import (
 type recoveryFlags struct {
 	options restore.Options
 	target  []string // its flag and value, as typed
+	accept  []string // see restore.Losses
+}
+
+func (f *recoveryFlags) registerAcceptLoss(cmd *cobra.Command) {
+	cmd.Flags().Func("accept-loss", "succeed despite the known loss of data with this `name`; repeatable", func(text string) error {
+		f.accept = append(f.accept, strings.Split(text, ",")...)
+		return restore.CheckLossKinds(f.accept)
+	})
+}
+
+// refuseLosses fails unless every loss is accepted. kept says what the command leaves behind.
+func refuseLosses(losses restore.Losses, accepted []string, kept string) error {
+	left := losses.Except(accepted)
+	if len(left) == 0 {
+		return nil
+	}
+	return withCode(exitRefused, fmt.Errorf("the restored data is incomplete or in doubt, as the warnings say. %s To accept that, add --accept-loss %s", kept, left.Names()))
 }
 
 // typedTarget returns the flags that select the target, or "".
@@ -127,15 +145,17 @@ func describeTarget(t restore.Target) string {
 func newRestoreCmd(env Env) *cobra.Command {
 	var from archiveFlags
 	var recovery recoveryFlags
-	var asJSON bool
+	var asJSON, keepJobs bool
 	cmd := &cobra.Command{
 		Use:   "restore --from URL/CLUSTER --to DIR",
 		Short: "Restore a database from its archive, to any point in time",
 		Long: `Restore a base backup and replay WAL, by default up to the latest archived commit.
-The result is a recovered, stopped data directory that pg_ctl starts.
+The result is a recovered, stopped data directory that pg_ctl starts. Its subscriptions and
+scheduled jobs are off, and the command prints how to turn them on.
+If the result is known to lack data, the command keeps it, names the loss, and exits with 4.
 
 The command needs read access to the archive and PostgreSQL of the same major version.
-It needs no running cluster and changes none. If it fails, it removes what it wrote.
+It needs no running cluster and changes none. After any other failure, it removes what it wrote.
 With --delta, it overwrites a stopped data directory of that cluster; after a failure, run it again.`,
 		Example: `  holdfast restore --from s3://backups/pg/shop --to /srv/restored
   holdfast restore --from file:///backups/shop --to /srv/restored --to-time "10 minutes ago"`,
@@ -153,18 +173,24 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			if o.BinDir == "" {
 				o.BinDir = from.binDir(cmd.Context())
 			}
+			o.PauseJobs = !keepJobs
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			restored, err := restore.Run(cmd.Context(), a, o)
 			if done(); err != nil {
 				return archiveError(err)
 			}
-			return printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) })
+			if err := printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) }); err != nil {
+				return err
+			}
+			return refuseLosses(restored.Losses, recovery.accept, restored.Dir+" is kept, and another run can reuse it with --delta.")
 		},
 	}
 	from.register(cmd, env)
 	recovery.register(cmd, env)
 	recovery.registerTarget(cmd)
+	recovery.registerAcceptLoss(cmd)
+	cmd.Flags().BoolVar(&keepJobs, "keep-jobs", false, "leave subscriptions and scheduled jobs on, for a server that replaces its source")
 	cmd.Flags().StringVar(&recovery.options.Dir, "to", "", "new or empty data `directory`")
 	cmd.Flags().BoolVar(&recovery.options.Delta, "delta", false, "reuse an existing data directory, writing only what differs")
 	recovery.options.Tablespaces = pairsFlag(cmd, "tablespace", "where a tablespace goes, as `NAME=DIR`; repeatable (default: beside the data directory)")
@@ -189,6 +215,19 @@ func printRestored(w io.Writer, r restore.Result, root bool) {
 		command = "runuser -u " + shellword.Join(r.OSUser) + " -- " + command
 	}
 	fmt.Fprintf(w, "\nStart it on a free port:\n  %s\n", command)
+	if len(r.Resume) > 0 {
+		fmt.Fprintln(w, "\nIts subscriptions and scheduled jobs are off. Turn them on only if this server replaces its source:")
+	}
+	for _, s := range r.Resume {
+		where := "In any database"
+		if s.Database != "" {
+			where = "In database " + s.Database
+		}
+		if s.NeedsRestart {
+			where += ", followed by a restart"
+		}
+		fmt.Fprintf(w, "  %s: %s\n", termtext.Clean(where), termtext.Clean(s.SQL))
+	}
 }
 
 func printRestoreWarnings(w io.Writer, r restore.Result) {

@@ -54,6 +54,8 @@ type FromArchive struct {
 	ToLSN           string `yaml:"to_lsn,omitempty"`
 	ToName          string `yaml:"to_name,omitempty"`
 	BeforeXID       int64  `yaml:"before_xid,omitempty"`
+
+	AcceptLoss []string `yaml:"accept_loss,omitempty"` // see restore.Losses
 }
 
 // DefaultVerifyDir is where trial restores go without archive.verify_dir.
@@ -134,7 +136,7 @@ func (n *Node) validateArchive() error {
 	err = first(
 		n.checkBucket("archive", a.Options, !reflect.ValueOf(a).IsZero()), err,
 		n.checkBucket("archive.copy_to", a.CopyTo.Options, a.CopyTo != ArchiveCopy{}),
-		n.checkBucket("from_archive", from.Options, from != FromArchive{}),
+		n.checkBucket("from_archive", from.Options, !reflect.ValueOf(from).IsZero()),
 		absolute("archive.age_identity_file", a.AgeIdentityFile), absolute("archive.verify_dir", a.VerifyDir),
 		absolute("from_archive.age_identity_file", from.AgeIdentityFile))
 	same := func(o bucket.Options, suffix string) bool {

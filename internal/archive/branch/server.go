@@ -23,19 +23,16 @@ import (
 
 const logName = "branch.log"
 
-// detachSQL disables subscriptions and makes them forget their slots: otherwise
-// DROP SUBSCRIPTION in the branch would drop the source's slot on the publisher.
-const detachSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL
-SELECT encode(convert_to(rolname, 'UTF8'), 'hex') AS superuser FROM pg_authid WHERE rolsuper ORDER BY NOT rolcanlogin, oid LIMIT 1`
+const superuserSQL = `SELECT encode(convert_to(rolname, 'UTF8'), 'hex') AS superuser FROM pg_authid WHERE rolsuper ORDER BY NOT rolcanlogin, oid LIMIT 1`
 
 var superuserRow = regexp.MustCompile(`superuser = "([0-9a-f]+)"`)
 
 // populate restores the data and isolates it from its source.
 func (b *Branch) populate(ctx context.Context, a *archive.Archive, o restore.Options) error {
-	settings := map[string]string{"listen_addresses": "127.0.0.1", "shared_buffers": "128MB", "huge_pages": "off", "cron.launch_active_jobs": "off"}
+	settings := map[string]string{"listen_addresses": "127.0.0.1", "shared_buffers": "128MB", "huge_pages": "off"}
 	maps.Copy(settings, o.Settings)
 	maps.Copy(settings, map[string]string{"port": strconv.Itoa(b.Port), "unix_socket_directories": socketDir, "cluster_name": "branch " + b.Name})
-	o.Dir, o.Settings, o.Tablespaces, o.TablespacePrefix = b.Dir, settings, nil, ""
+	o.Dir, o.Settings, o.Tablespaces, o.TablespacePrefix, o.PauseJobs = b.Dir, settings, nil, "", true
 	result, err := restore.Run(ctx, a, o)
 	if err != nil {
 		return err
@@ -45,10 +42,10 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, o restore.Opt
 	if err != nil {
 		return err
 	}
-	out, err := in.SingleUser(ctx, b.Dir, detachSQL)
+	out, err := in.SingleUser(ctx, b.Dir, superuserSQL)
 	row := superuserRow.FindStringSubmatch(out)
 	if err != nil || row == nil {
-		return fmt.Errorf("disable the subscriptions: %w", cmp.Or(err, errors.New("the database has no superuser")))
+		return fmt.Errorf("find a superuser: %w", cmp.Or(err, errors.New("the database has no superuser")))
 	}
 	superuser, _ := hex.DecodeString(row[1])
 	data, err := os.OpenRoot(b.Dir)

@@ -67,6 +67,9 @@ func (j *job) recover(ctx context.Context) error {
 	} else {
 		err = j.checkEnd(feed)
 	}
+	if err == nil && j.PauseJobs {
+		err = j.detachSubscriptions(ctx)
+	}
 	if err == nil && j.Delta {
 		err = j.endReplay()
 	}
@@ -80,6 +83,9 @@ func (j *job) recover(ctx context.Context) error {
 	}
 	if err := j.overrideSettings(lowered); err != nil {
 		return fmt.Errorf("adapt the memory settings to this host: %w", err)
+	}
+	if err := j.pauseSchedulers(configured); err != nil {
+		return fmt.Errorf("turn off the scheduled jobs: %w", err)
 	}
 	j.addWarnings()
 	if err := j.forgetDroppedTablespaces(); err != nil {
@@ -130,9 +136,6 @@ func (j *job) addWarnings() {
 	}
 	if j.hasUnlogged {
 		j.note("Unlogged tables are empty: no backup holds their rows.")
-	}
-	if v := j.backup.Verification; v != nil && !v.OK {
-		j.warn("backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
 	}
 	var told []xlog.Timeline
 	for _, l := range j.catalog.Lost {

@@ -36,6 +36,7 @@ type Options struct {
 	Tablespaces      map[string]string
 	TablespacePrefix string
 	Settings         map[string]string // for postgresql.auto.conf
+	PauseJobs        bool              // turn off subscriptions and schedulers; only for Run
 
 	BinDir   string // default: found by the backup's major version
 	OSUser   string // who owns the result when root restores; default postgres
@@ -60,6 +61,8 @@ type Result struct {
 	OSUser      string               `json:"os_user"`
 	Notes       []string             `json:"notes,omitempty"`    // changes that the user should know of
 	Warnings    []string             `json:"warnings,omitempty"` // reasons to doubt the data
+	Losses      Losses               `json:"losses,omitempty"`   // the warnings that the user must accept
+	Resume      []Statement          `json:"resume,omitempty"`   // undoes Options.PauseJobs
 	Delta       *DeltaResult         `json:"delta,omitempty"`    // if an existing directory was repaired
 
 	Limits wal.Limits `json:"-"` // the highest in the replayed WAL; only from Standby
@@ -70,7 +73,7 @@ type Result struct {
 // replication settings removed. A cluster can adopt that directory.
 //
 // Run only reads the archive. After an error the target is as it was before, or
-// with o.Delta does not start.
+// with o.Delta does not start. The caller must have Result.Losses accepted.
 func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	r, err := execute(ctx, a, o, (*job).recover)
 	offerEarlierBackup(ctx, a, o, err)
@@ -105,7 +108,12 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		j.warn("this archive ends at a major upgrade, and later commits are in %s", next)
 	}
 	if q, _ := a.ReadQuestion(ctx); q.Refused && !q.Answered {
-		j.warn("since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url.")
+		const text = "since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url."
+		if o.Target == (Target{}) {
+			j.lose(OtherHistory, text)
+		} else {
+			j.warn(text)
+		}
 	}
 	if err = j.extract(ctx); err == nil {
 		err = finish(j, ctx)
@@ -212,10 +220,13 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 		j.note("Backup %s was not used: %s.", j.newest.ID, j.newest.Doubt())
 	}
 	if end, missing := c.MissingEnd(); missing && o.Target == (Target{}) {
-		j.warn("timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
+		j.lose(MissingWAL, "timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
 	}
 	if why := j.backup.Suspect; why != "" {
-		j.warn("backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
+		j.lose(SuspectBackup, "backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
+	}
+	if v := j.backup.Verification; v != nil && !v.OK {
+		j.lose(FailedVerification, "backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
 	}
 	return j, nil
 }

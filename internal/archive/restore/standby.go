@@ -22,6 +22,7 @@ type Location struct {
 	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"`
 	Notes       []string             `json:"notes,omitempty"`
 	Warnings    []string             `json:"warnings,omitempty"`
+	Losses      Losses               `json:"losses,omitempty"`
 }
 
 // Locate finds o.Target, and writes nothing.
@@ -36,7 +37,7 @@ func Locate(ctx context.Context, a *archive.Archive, o Options) (Location, error
 		return Location{}, err
 	}
 	l := Location{Backup: j.backup.ID, Follow: j.Timeline, Timeline: j.history.Timeline(), Stop: j.stop, Highest: j.stream.HighestTimeline(),
-		BackupBytes: j.backup.Size, WALBytes: int64(j.stop - j.backup.BeginLSN), Tablespaces: j.backup.Tablespaces, Notes: j.result.Notes, Warnings: j.result.Warnings}
+		BackupBytes: j.backup.Size, WALBytes: int64(j.stop - j.backup.BeginLSN), Tablespaces: j.backup.Tablespaces, Notes: j.result.Notes, Warnings: j.result.Warnings, Losses: j.result.Losses}
 	if l.Follow == 0 {
 		l.Follow = j.stream.LatestTimeline()
 	}

@@ -26,7 +26,8 @@ func (h *history) restore(url string, target []string, inspect func(login) error
 	n := h.next()
 	name, port := fmt.Sprint("copy", n), fmt.Sprint(20000+n)
 	const dir = "--dir=/tmp/branches"
-	create := []string{"branch", "create", name, dir, "--port", port, "--pg-bin", h.installed().pgBin, "--wait", "0"}
+	create := []string{"branch", "create", name, dir, "--port", port, "--pg-bin", h.installed().pgBin, "--wait", "0",
+		"--accept-loss", "suspect-backup,failed-verification"} // inspect judges the rows
 	if _, err := h.run(h.client, currentBuild, slices.Concat(create, h.archiveFlags(url), target)...); err != nil {
 		return err
 	}

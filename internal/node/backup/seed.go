@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -19,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
 // A clone is quicker than replaying more WAL than this and than the backup's size.
@@ -98,7 +101,7 @@ func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, e
 			err = errors.New("invalid to_lsn: write an LSN like 0/3000148")
 		}
 	}
-	return o, t, err
+	return o, t, cmp.Or(err, restore.CheckLossKinds(c.AcceptLoss))
 }
 
 // openSource returns the archive that from_archive means, which a major upgrade may have moved.
@@ -116,7 +119,7 @@ func openSource(ctx context.Context, c config.FromArchive) (*archive.Archive, re
 }
 
 // RestoreFirst restores the first data directory of a new cluster. The directory appears only
-// when it is complete, so an interrupted restore starts over.
+// when it is complete and its losses are accepted, so an interrupted restore starts over.
 func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tablespacePrefix string, progress archive.ProgressFunc) error {
 	a, target, err := openSource(ctx, c)
 	if err != nil {
@@ -127,34 +130,91 @@ func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tables
 		return fmt.Errorf("%w: postgres.data must be empty and not a mount point", err)
 	}
 	work := s.DataDir + ".holdfast-restore"
-	leftovers, err := dircheck.UnusedTablespaces(s.DataDir, tablespacePrefix)
+	record := statefile.File[keptRestore]{Path: filepath.Join(work, keptRestoreName), Format: 1}
+	source, err := describeSource(progress.WaitOutOutages(ctx, 0), a, c)
 	if err != nil {
 		return err
 	}
-	tablespacePrefix += strconv.FormatInt(time.Now().UnixNano(), 36) + "-" // an earlier directory may have the same OIDs
-	for _, dir := range append(leftovers, work) {
-		if err := os.RemoveAll(dir); err != nil {
+	kept := record.Restore(s.Log)
+	if kept.Source != source {
+		r, err := s.restoreAnew(ctx, a, restore.Options{Dir: work, Target: target, TablespacePrefix: tablespacePrefix, BinDir: s.BinDir, OSUser: s.OSUser, Progress: progress})
+		if err != nil {
 			return err
 		}
+		kept = keptRestore{record.Format, source, r.Losses}
 	}
-	_, done, err := s.beginJob(opSeed)
-	if err != nil {
+	if left := kept.Losses.Except(c.AcceptLoss); len(left) > 0 {
+		if err := record.Save(kept); err != nil {
+			return fmt.Errorf("record what the restore lacks: %w", err)
+		}
+		return refuseLosses(left, work)
+	}
+	if err := os.RemoveAll(record.Path); err != nil {
 		return err
-	}
-	defer done()
-	s.Log.Info("restoring the data directory", "archive", a.URL(), "target", target.String())
-	r, err := s.restorePastDamage(ctx, a, restore.Options{Dir: work, Target: target, TablespacePrefix: tablespacePrefix, BinDir: s.BinDir, OSUser: s.OSUser, Progress: progress})
-	if err != nil {
-		return err
-	}
-	s.Log.Info("restored the data directory", "backup", r.Backup, "lsn", r.EndLSN, "last_commit", r.LastCommit, "notes", r.Notes)
-	for _, text := range r.Warnings {
-		s.Log.Warn("check the restored data", "warning", text)
 	}
 	if err := os.Rename(work, s.DataDir); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(s.DataDir))
+}
+
+const keptRestoreName = "holdfast.losses"
+
+// keptRestore marks a complete restore that waits for the user to accept its losses.
+type keptRestore struct {
+	Format int            `json:"format"`
+	Source string         `json:"source"` // see describeSource
+	Losses restore.Losses `json:"losses"`
+}
+
+// describeSource returns a text that changes with the target, and when the archive gains WAL, a backup or a verdict.
+func describeSource(ctx context.Context, a *archive.Archive, c config.FromArchive) (string, error) {
+	catalog, err := a.LoadFrom(ctx, archive.Start{})
+	if err != nil {
+		return "", err
+	}
+	text := fmt.Sprintln(a.URL(), c.ToTime, c.ToLSN, c.ToName, c.BeforeXID, catalog.Timeline(), catalog.WAL.End)
+	for _, b := range catalog.Backups {
+		text += fmt.Sprintln(b.ID, b.Doubt())
+	}
+	return text, nil
+}
+
+func refuseLosses(losses restore.Losses, dir string) error {
+	var texts []string
+	for _, l := range losses {
+		texts = append(texts, strings.TrimSuffix(l.Text, "."))
+	}
+	return fmt.Errorf("the restored data is incomplete or in doubt: %s. It is kept in %s. To open it for writes, set from_archive.accept_loss to [%s] and start this node again",
+		strings.Join(texts, "; "), dir, losses.Names())
+}
+
+// restoreAnew replaces o.Dir, and the tablespaces that an earlier attempt has left.
+func (s *Service) restoreAnew(ctx context.Context, a *archive.Archive, o restore.Options) (r restore.Result, _ error) {
+	leftovers, err := dircheck.UnusedTablespaces(s.DataDir, o.TablespacePrefix)
+	if err != nil {
+		return r, err
+	}
+	o.TablespacePrefix += strconv.FormatInt(time.Now().UnixNano(), 36) + "-"                               // an earlier directory may have the same OIDs
+	for _, dir := range slices.Concat([]string{filepath.Join(o.Dir, keptRestoreName), o.Dir}, leftovers) { // the mark goes first
+		if err := os.RemoveAll(dir); err != nil {
+			return r, err
+		}
+	}
+	_, done, err := s.beginJob(opSeed)
+	if err != nil {
+		return r, err
+	}
+	defer done()
+	s.Log.Info("restoring the data directory", "archive", a.URL(), "target", o.Target.String())
+	if r, err = s.restorePastDamage(ctx, a, o); err != nil {
+		return r, err
+	}
+	s.Log.Info("restored the data directory", "backup", r.Backup, "lsn", r.EndLSN, "last_commit", r.LastCommit, "notes", r.Notes)
+	for _, text := range r.Warnings {
+		s.Log.Warn("check the restored data", "warning", text)
+	}
+	return r, nil
 }
 
 // restorePastDamage turns to earlier backups by itself, because from_archive cannot name one.

@@ -43,7 +43,8 @@ var treatments = byKey(map[treatment]string{
 		archive.copy_to.credentials_file archive.copy_to.profile archive.copy_to.location`,
 	own: `cluster node members
 		from_archive.url from_archive.endpoint from_archive.region from_archive.path_style from_archive.ca_file from_archive.credentials_file
-		from_archive.profile from_archive.age_identity_file from_archive.to_time from_archive.to_lsn from_archive.to_name from_archive.before_xid`,
+		from_archive.profile from_archive.age_identity_file from_archive.to_time from_archive.to_lsn from_archive.to_name from_archive.before_xid
+		from_archive.accept_loss`,
 })
 
 func byKey(lists map[treatment]string) map[string]treatment {

@@ -39,7 +39,11 @@ func serverArgs(dataDir string, settings ...string) []string {
 // SingleUser runs statements, one per line, as the bootstrap superuser on a
 // stopped data directory.
 func (in Install) SingleUser(ctx context.Context, dataDir, sql string) (out string, err error) {
-	args := append(serverArgs(dataDir), pgsession.Superuser(in.major).SingleUserArgs()...)
+	settings := []string{"wal_buffers=-1"} // the directory may come from a larger host
+	if in.major >= 14 {
+		settings = append(settings, "min_dynamic_shared_memory=0")
+	}
+	args := append(serverArgs(dataDir, settings...), pgsession.Superuser(in.major).SingleUserArgs()...)
 	for _, database := range []string{"template1", "postgres"} { // either may have been dropped
 		cmd := in.Command(ctx, dataDir, "postgres", slices.Concat([]string{"--single"}, args, []string{database})...)
 		cmd.Stdin = strings.NewReader(sql + "\n")

@@ -56,7 +56,7 @@ var parts = map[string]part{
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
-		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
+		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
