@@ -212,12 +212,11 @@ func (s *Service) checkScratchSpace(dir string, need int64) error {
 	return nil
 }
 
-// scratchReserve returns the bytes that must stay free on a file system of this size. By default
-// the kubelet evicts pods when less than 15 % of its own is free.
+// scratchReserve returns the bytes that must stay free on a file system of this size.
 func scratchReserve(size uint64, inPod bool) uint64 {
 	reserve := min(max(lowSpace, size/20), size/4)
 	if inPod {
-		return max(reserve, size/5)
+		return max(reserve, uint64(diskspace.PodReserve(int64(size))))
 	}
 	return reserve
 }

@@ -41,6 +41,7 @@ type Config struct {
 	// OSUser runs Postgres when the agent is root. Otherwise empty, or the agent's own user.
 	OSUser string
 	Reader bool // a read replica: never promoted automatically, so queries may delay replay
+	InPod  bool // a full disk makes the kubelet evict this member
 	// Patience is added to the timeouts of replication connections.
 	Patience time.Duration
 	pgconf.Own
@@ -79,7 +80,7 @@ type Config struct {
 
 func (c Config) environment() pgenv.Config {
 	return pgenv.Config{Cluster: c.Cluster, Self: c.Self, BinDir: c.BinDir, DataDir: c.DataDir, StateDir: c.StateDir, RunDir: c.RunDir,
-		ClusterMajor: c.Major, Address: c.Address, Port: c.Port, OSUser: c.OSUser, Reader: c.Reader, Patience: c.Patience, Exe: c.Exe,
+		ClusterMajor: c.Major, Address: c.Address, Port: c.Port, OSUser: c.OSUser, Reader: c.Reader, InPod: c.InPod, Patience: c.Patience, Exe: c.Exe,
 		MemberIDs: c.MemberIDs, Alarms: c.Alarms}
 }
 

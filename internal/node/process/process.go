@@ -154,7 +154,7 @@ func (p *Process) InstanceConfig() instance.Config {
 			host, port := SplitAddress(p.Platform().Resolve(m.Postgres))
 			return peer.Endpoint{Host: host, Port: port}, ok && !m.Witness
 		},
-		MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
+		InPod: p.Options.Platform != nil, MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
 	}
 }
 

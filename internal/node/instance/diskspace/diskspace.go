@@ -21,6 +21,10 @@ const minFreeInodes = 256
 // bootstrapSpace is the additional space that a new data directory needs.
 const bootstrapSpace = 128 << 20
 
+// PodReserve returns what a temporary copy must leave free on a file system of this size in a pod.
+// A volume may be on the node's own disk, and by default the kubelet evicts pods below 15 % free.
+func PodReserve(size int64) int64 { return size / 5 }
+
 // Free returns the bytes available to an unprivileged user.
 func Free(path string) (int64, error) {
 	free, _, err := Stat(path)
@@ -38,10 +42,16 @@ func Stat(path string) (free, size int64, err error) {
 
 // FreeFor is Free for a path that may not exist yet.
 func FreeFor(path string) (int64, error) {
+	free, _, err := StatFor(path)
+	return free, err
+}
+
+// StatFor is Stat for a path that may not exist yet.
+func StatFor(path string) (free, size int64, err error) {
 	for !fileops.Exists(path) && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
 	}
-	return Free(path)
+	return Stat(path)
 }
 
 // CheckFree refuses a disk without space for a new data directory.

@@ -23,6 +23,7 @@ type Config struct {
 	Port                              int
 	OSUser                            string
 	Reader                            bool
+	InPod                             bool
 	Patience                          time.Duration
 	Exe                               string
 	MemberIDs                         func() map[cluster.NodeID]string // may be nil

@@ -29,9 +29,8 @@ import (
 const (
 	restoredName = "restored.json" // in the state directory; written last, and removed first
 
-	// The running server needs diskspace.MinFree.
-	restoreReserve = 2 * diskspace.MinFree
-	restoreGivesUp = 3 * diskspace.MinFree / 2
+	// restoreMargin keeps a copy that just fits from being given up at once.
+	restoreMargin = diskspace.MinFree / 2
 )
 
 var errRebuilding = errors.New("this member is being rebuilt")
@@ -123,20 +122,38 @@ func (sa *Area) planRestore(plan restored.Plan) (*Layout, error) {
 	}
 	disks, err := sa.Measure(l, size, walBytes)
 	for _, d := range disks {
-		if d.Needed > 0 && d.Free < d.Needed+restoreReserve {
-			return nil, fmt.Errorf("%w in %s: the copy needs about %s, the running database %s, and %s is free",
-				restored.ErrNoSpace, d.Path, units.Bytes(d.Needed), units.Bytes(restoreReserve), units.Bytes(d.Free))
+		free, reserve, err := sa.restoreSpace(d.Path)
+		if err != nil {
+			return nil, err
+		}
+		if d.Needed > 0 && free < d.Needed+reserve+restoreMargin {
+			return nil, fmt.Errorf("%w in %s: the copy needs about %s, %s must stay free for the running database, and %s is free",
+				restored.ErrNoSpace, d.Path, units.Bytes(d.Needed), units.Bytes(reserve+restoreMargin), units.Bytes(free))
 		}
 	}
 	return l, err
+}
+
+// restoreSpace returns the free bytes of a path's file system, and those below which a copy must go.
+// The running server needs diskspace.MinFree.
+func (sa *Area) restoreSpace(path string) (free, reserve int64, err error) {
+	free, size, err := diskspace.StatFor(path)
+	reserve = 3 * diskspace.MinFree / 2
+	if sa.InPod {
+		reserve = max(reserve, diskspace.PodReserve(size))
+	}
+	return free, reserve, err
 }
 
 // watchSpace ends a restore before it harms the running server.
 func (sa *Area) watchSpace(ctx context.Context, l *Layout, cancel context.CancelCauseFunc) {
 	for wait.Sleep(ctx, 100*time.Millisecond) {
 		for _, x := range append(l.all(), Placement{Dir: sa.RestoredDir()}) {
-			free, err := diskspace.Free(x.Dir)
-			if err == nil && free < restoreGivesUp {
+			if !fileops.Exists(x.Dir) {
+				continue
+			}
+			free, reserve, err := sa.restoreSpace(x.Dir)
+			if err == nil && free < reserve {
 				cancel(fmt.Errorf("%w in %s: the restore stopped with %s free", restored.ErrNoSpace, filepath.Dir(x.Dir), units.Bytes(free)))
 			}
 		}
@@ -146,8 +163,8 @@ func (sa *Area) watchSpace(ctx context.Context, l *Layout, cancel context.Cancel
 // RestoredCrowds reports whether the running server is about to need the copy's space.
 func (sa *Area) RestoredCrowds() bool {
 	return slices.ContainsFunc([]string{sa.DataDir, filepath.Join(sa.DataDir, "pg_wal")}, func(dir string) bool {
-		free, err := diskspace.Free(dir)
-		return err == nil && free < restoreGivesUp
+		free, reserve, err := sa.restoreSpace(dir)
+		return err == nil && free < reserve
 	})
 }
 
