@@ -258,7 +258,13 @@ func (b rollbackCmd) follow(ctx context.Context, since uint64, changes *api.Chan
 	if now, err := b.Agent.Status(ctx); err == nil && now.Open { // the primary may have changed during the wait
 		s.Primary, s.Timeline = now.Primary, now.Timeline
 	}
-	if err := printResult(b.env, b.asJSON, newRollbackResult(s, changes, b.ageIdentityFile), printRollbackResult); err != nil {
+	result := newRollbackResult(s, changes, b.ageIdentityFile)
+	listed, err := b.Ask(ctx, api.RollbackRequest{Op: api.RollbackPrepared})
+	if err != nil {
+		fmt.Fprintf(b.env.Stderr, "Warning: cannot list the prepared transactions that have returned (%v). Check pg_prepared_xacts.\n", err)
+	}
+	result.Prepared = listed.Prepared
+	if err := printResult(b.env, b.asJSON, result, printRollbackResult); err != nil {
 		return err
 	}
 	_, _ = b.Ask(ctx, api.RollbackRequest{Op: api.RollbackFinish, Since: since}) // otherwise the same command prints the outcome once more

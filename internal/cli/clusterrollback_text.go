@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // rollbackPlan is the JSON of `cluster rollback --dry-run`.
@@ -40,7 +41,7 @@ func newRollbackPlan(at restore.Location, members []api.RollbackMember, preview 
 	}
 	if len(preview.LockedIn) > 0 {
 		plan.Notes = append(plan.Notes, fmt.Sprintf("A transaction that was open at the target, such as a migration, has locked tables in %s. "+
-			"The rollback aborts it. To query those tables in the copy, choose a target before it began.", admin.ListTables(preview.LockedIn)))
+			"The rollback aborts it, unless it was prepared for two-phase commit. To query those tables in the copy, choose a target before it began.", admin.ListTables(preview.LockedIn)))
 	}
 	if preview.Error != "" {
 		plan.Warnings = append(plan.Warnings, "the list of changes is incomplete: "+preview.Error)
@@ -97,6 +98,8 @@ type rollbackResult struct {
 	BranchCommand string       `json:"branch_command"`
 	UndoCommand   string       `json:"undo_command"`
 	Changes       *api.Changes `json:"changes,omitempty"` // absent if an earlier run of the command has shown them
+
+	Prepared []api.PreparedTransaction `json:"prepared_transactions,omitempty"`
 }
 
 func newRollbackResult(s api.Status, changes *api.Changes, ageIdentityFile string) rollbackResult {
@@ -113,4 +116,11 @@ func printRollbackResult(w io.Writer, r rollbackResult) {
 	fmt.Fprintf(w, "Cluster %s is back at %s.\n%s accepts writes on timeline %d.\n", r.Cluster, r.To, r.Primary, r.Timeline)
 	fmt.Fprintf(w, "\nThe commits that were given up stay in the archive as long as its retention lasts.\n")
 	fmt.Fprintf(w, "  Read them:       %s\n  Bring them back: %s\n", r.BranchCommand, r.UndoCommand)
+	if len(r.Prepared) > 0 {
+		fmt.Fprintln(w, "\nThese transactions were prepared at the target, and hold their locks again. Their coordinator may not look for them.")
+		fmt.Fprintln(w, "End each with one of its statements, to match the other databases that took part:")
+	}
+	for _, p := range r.Prepared {
+		fmt.Fprintf(w, "  In database %s:\n    %s\n    %s\n", termtext.Clean(p.Database), termtext.Clean(p.Commit), termtext.Clean(p.Rollback))
+	}
 }

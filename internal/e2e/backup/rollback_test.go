@@ -21,6 +21,8 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -384,6 +386,45 @@ func TestRollbackIntoAMigration(t *testing.T) {
 	}
 	c.rollBack(n, "--to-name=inside", "--yes")
 	c.wantOrders(100)
+}
+
+// A standby refuses logins while such a transaction is open, and nothing ends that of the copy.
+func TestRollbackIntoManySubtransactions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a"}})
+	c.fillOrders()
+	n := c.Primary()
+	job, err := pgx.Connect(t.Context(), n.SuperuserDSN("postgres"))
+	c.must(err)
+	defer func() { _ = job.Close(t.Context()) }()
+	_, err = job.Exec(t.Context(), "BEGIN;"+strings.Repeat("SAVEPOINT s; INSERT INTO public.orders VALUES (0);", 100))
+	c.must(err)
+	n.MustRun("backup", "create")
+	n.Exec("postgres", "SELECT pg_create_restore_point('inside')")
+	_, err = job.Exec(t.Context(), "COMMIT")
+	c.must(err)
+	c.wantText(fmt.Sprint(c.rollBack(n, "--to-name=inside", "--dry-run").Warnings), "more than 64 subtransactions", "choose a target before")
+	c.rollBack(n, "--to-name=inside", "--yes")
+	if got := n.Exec("postgres", countOrders); got != "100" {
+		t.Errorf("there are %s orders", got)
+	}
+}
+
+func TestRollbackListsPreparedTransactions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a"}})
+	c.fillOrders()
+	n := c.Primary()
+	n.MustRun("config", "set", "max_prepared_transactions=2")
+	n.MustRun("cluster", "stop")
+	n.MustRun("cluster", "start")
+	c.AwaitHealthy()
+	n.Exec("postgres", "BEGIN", "DELETE FROM public.orders WHERE id = 1", "PREPARE TRANSACTION 'it''s 1'", "SELECT pg_create_restore_point('prepared')", "COMMIT PREPARED 'it''s 1'")
+	const statement = "ROLLBACK PREPARED 'it''s 1';"
+	c.wantText(n.MustRun("cluster", "rollback", "--to-name=prepared", "--yes"), "In database postgres:", statement)
+	if got := n.Exec("postgres", statement, countOrders); got != "100" {
+		t.Errorf("there are %s orders", got)
+	}
 }
 
 // A single node with an encrypted archive and its copy, a tablespace, and WAL on another disk.

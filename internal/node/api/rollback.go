@@ -18,14 +18,15 @@ const PathRollback = "/rollback"
 // RollbackOp is the kind of a RollbackRequest.
 type RollbackOp string
 
-// The operations. The primary answers the first six, in this order.
+// The operations. The primary answers the first seven, in this order.
 const (
-	RollbackLocate  RollbackOp = "locate"
-	RollbackRestore RollbackOp = "restore" // start the members' restores, or report on them
-	RollbackPreview RollbackOp = "preview"
-	RollbackStart   RollbackOp = "start"
-	RollbackFinish  RollbackOp = "finish"  // the command has printed the outcome
-	RollbackDiscard RollbackOp = "discard" // in place of RollbackStart
+	RollbackLocate   RollbackOp = "locate"
+	RollbackRestore  RollbackOp = "restore" // start the members' restores, or report on them
+	RollbackPreview  RollbackOp = "preview"
+	RollbackStart    RollbackOp = "start"
+	RollbackPrepared RollbackOp = "prepared" // list the prepared transactions that have returned
+	RollbackFinish   RollbackOp = "finish"   // the command has printed the outcome
+	RollbackDiscard  RollbackOp = "discard"  // in place of RollbackStart
 
 	RollbackRestoreMember RollbackOp = "restore-member"
 	RollbackConfirmMember RollbackOp = "confirm-member" // check the copy just before writes stop
@@ -64,6 +65,17 @@ type RollbackReply struct {
 	Members  []RollbackMember `json:"members,omitempty"` // the primary comes first
 	Preview  Preview          `json:"preview,omitzero"`
 	Since    uint64           `json:"since,omitempty"` // of the last rollback
+
+	Prepared []PreparedTransaction `json:"prepared,omitempty"`
+}
+
+// PreparedTransaction was prepared for two-phase commit at a rollback's target, and holds its locks again.
+type PreparedTransaction struct {
+	Database string    `json:"database"`
+	GID      string    `json:"gid"`
+	Prepared time.Time `json:"prepared"`
+	Commit   string    `json:"commit_sql"`
+	Rollback string    `json:"rollback_sql"`
 }
 
 // RollbackMember is the state of one member's restored copy.

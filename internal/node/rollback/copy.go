@@ -43,6 +43,7 @@ type memberCopy struct {
 
 	directory sync.Mutex      // held while the copy is made, checked, started or removed
 	server    *localpg.Server // the preview, or nil; guarded by directory
+	replayed  *atomic.Bool    // the preview has reached the end of its WAL; likewise
 	clean     bool            // there is no leftover; likewise
 
 	mu  sync.Mutex

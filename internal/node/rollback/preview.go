@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -20,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -31,10 +34,13 @@ const previewTimeout = 5 * time.Minute
 
 var errImportAtTarget = fmt.Errorf("%w: an import was in progress at that time, and would resume: choose a time before it began or after its cutover", restore.ErrInvalid)
 
+var errRefusesLogins = errors.New("PostgreSQL admits no queries on the copy, because a transaction with more than 64 subtransactions was open at the target. " +
+	"The rollback works, and aborts that transaction. To query the copy and see all changes first, choose a target before it began")
+
 // A hot standby keeps the exclusive locks of open transactions, and nothing will end those of the copy.
 const lockedSQL = `SELECT DISTINCT datname::text FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE mode = 'AccessExclusiveLock' ORDER BY 1`
 
-// preview runs a hot standby without an upstream on the copy, and compares it with the running
+// preview runs a hot standby on the copy, and compares it with the running
 // server. A rollback does not depend on it, so its failure is part of the result.
 func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (api.Preview, error) {
 	p := api.Preview{Node: string(c.proc.Self)}
@@ -77,7 +83,11 @@ func (c *memberCopy) openPreview(ctx context.Context, own *restored.Copy) (then 
 		}
 	}
 	for ; !c.server.Exited(); wait.Sleep(ctx, 50*time.Millisecond) {
+		atEnd := c.replayed.Load()
 		then, err = c.connectAtEnd(ctx, own.Stop)
+		if atEnd && session.SQLState(err) == session.CannotConnectNow {
+			return nil, errRefusesLogins
+		}
 		if err == nil || ctx.Err() != nil || session.LockedOut(err) {
 			return then, err
 		}
@@ -97,12 +107,51 @@ func (c *memberCopy) startPreview(ctx context.Context, own *restored.Copy) error
 	if err := os.Mkdir(sockets, 0o700); err != nil {
 		return err
 	}
-	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1", "lock_timeout=2s"}
+	upstream, err := listenAsUpstream(ctx, sockets)
+	if err != nil {
+		return fmt.Errorf("listen for the end of the replay: %w", err)
+	}
+	settings := []string{"hot_standby=on", "cluster_name=rollback copy", "wal_buffers=-1", "lock_timeout=2s", "wal_retrieve_retry_interval=1h",
+		"primary_conninfo=" + conninfo.Format(map[string]string{"host": sockets, "port": upstreamPort})}
 	for i, name := range wal.LimitNames {
 		settings = append(settings, fmt.Sprint(name, "=", own.Limits[i]))
 	}
-	c.server, err = in.StartIn(c.proc.Ctx, sockets, c.inst.RestoredDir(), settings...)
-	return err
+	if c.server, err = in.StartIn(c.proc.Ctx, sockets, c.inst.RestoredDir(), settings...); err != nil {
+		_ = upstream.Close()
+		return err
+	}
+	server, replayed := c.server, new(atomic.Bool)
+	c.replayed = replayed
+	go func() {
+		if conn, err := upstream.Accept(); err == nil {
+			replayed.Store(true)
+			_ = conn.Close()
+		}
+		_ = upstream.Close()
+	}()
+	go func() {
+		_ = server.Wait()
+		_ = upstream.Close()
+	}()
+	return nil
+}
+
+const upstreamPort = "1"
+
+// listenAsUpstream opens a socket in dir that serves nothing. A standby calls its upstream once it has
+// replayed all of its own WAL. That shows the end of the replay even while it refuses logins.
+func listenAsUpstream(ctx context.Context, dir string) (net.Listener, error) {
+	path := filepath.Join(dir, ".s.PGSQL."+upstreamPort)
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", path)
+	if err != nil {
+		return nil, err
+	}
+	l.(*net.UnixListener).SetUnlinkOnClose(false) // the path may be a later server's by then
+	if err := os.Chmod(path, 0o666); err != nil { // dir is private
+		_ = l.Close()
+		return nil, err
+	}
+	return l, nil
 }
 
 func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *pgx.Conn, err error) {

@@ -10,11 +10,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
@@ -79,6 +82,8 @@ func (rn *Runner) serveOnPrimary(ctx context.Context, q api.RollbackRequest, out
 		}
 	case api.RollbackStart:
 		err = rn.start(ctx, q, out)
+	case api.RollbackPrepared:
+		out.Prepared, err = rn.listPrepared(ctx)
 	case api.RollbackFinish:
 		_, err = rn.store.Update(ctx, func(r *cluster.ClusterState) error {
 			change.ReportRollback(r, q.Since)
@@ -88,6 +93,21 @@ func (rn *Runner) serveOnPrimary(ctx context.Context, q api.RollbackRequest, out
 		err = fmt.Errorf("%s does not support %q: upgrade holdfast there", rn.proc.Self, q.Op)
 	}
 	return err
+}
+
+const preparedSQL = `SELECT database::text, gid, prepared, format('COMMIT PREPARED %L;', gid), format('ROLLBACK PREPARED %L;', gid)
+	FROM pg_prepared_xacts WHERE prepared < to_timestamp($1::int8) ORDER BY prepared`
+
+// listPrepared returns the prepared transactions from before the last rollback. The preview cannot
+// list them, because a standby does not show any.
+func (rn *Runner) listPrepared(ctx context.Context) ([]api.PreparedTransaction, error) {
+	c, err := rn.inst.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer session.Close(c)
+	rows, _ := c.Query(ctx, preparedSQL, rn.obs.Latest().ClusterState.Rollback.Ended) // CollectRows returns the error
+	return pgx.CollectRows(rows, pgx.RowToStructByPos[api.PreparedTransaction])
 }
 
 func (rn *Runner) serveMember(ctx context.Context, q api.RollbackRequest) (m api.RollbackMember) {

@@ -56,6 +56,7 @@ var parts = map[string]part{
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
+		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
