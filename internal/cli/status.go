@@ -108,7 +108,7 @@ func renderStatus(s api.Status, now time.Time, verbose bool) string {
 	if verbose {
 		text += certificateTable(s.Members)
 	}
-	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Warnings", s.Warnings) + bulletList("Notes", append(statusNotes(s), faults.CrashNotes(s, now)...))
+	text += bulletList("Alarms", statusAlarms(s)) + bulletList("Warnings", s.Warnings) + bulletList("Notes", slices.Concat(statusNotes(s), api.RollbackNotes(s, now), faults.CrashNotes(s, now)))
 	changes := s.Failovers
 	if !verbose {
 		changes = changes[:min(len(changes), 3)]

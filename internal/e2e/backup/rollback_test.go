@@ -148,6 +148,7 @@ func TestRollbackAndUndo(t *testing.T) {
 	done := c.rollBack(standby, target, "--yes")
 	c.wantBranch("100") // as soon as the command has ended
 	c.wantOrders(100)
+	c.wantText(standby.MustRun("status"), "the cluster was rolled back to", fmt.Sprint("--timeline ", done.GivenUp.Timeline))
 	if got := c.Primary().Exec("postgres", "SELECT current_setting('work_mem') || current_setting('random_page_cost')"); got != "7MB1.5" {
 		t.Errorf("the settings are %s", got)
 	}

@@ -19,6 +19,7 @@ func (h *history) checkQuiet() {
 			}
 			switch {
 			case e.Severity == notify.Info || e.State == notify.Resolved:
+			case e.Kind == alarm.RolledBack: // it is planned, but gives up commits
 			case h.calendar.troubled(seen):
 				h.excuse(warningInFault, e.Key)
 			case e.Kind == "limits-inherited" && h.limitsDiffer.Load():

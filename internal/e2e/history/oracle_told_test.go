@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // toldWithin is how long most faults take to be told, and how long a late duplicate may take.
@@ -122,7 +123,7 @@ func (a *act) hasOtherCause(m message, began time.Time) bool {
 		// What only the last member in turn has seen is told some 40 s later.
 		ofEarlierStep := e.State != notify.Firing && a.beginning(e).endsBefore(began)
 		ownCancel := e.Kind == "wait-cancelled" && a.ledger.abandonedSince(began)
-		if !ofEarlierStep && !ownCancel {
+		if !ofEarlierStep && !ownCancel && e.Kind != alarm.RolledBack {
 			return false
 		}
 	}

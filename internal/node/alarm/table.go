@@ -20,11 +20,12 @@ const (
 	PrimaryChanged = "primary-changed"
 	ArchiveDamaged = "archive-damaged"
 	DamageGone     = "damage-gone"
+	RolledBack     = "rolled-back"
 )
 
 // OfMember reports whether a kind is a member's alarm.
 func OfMember(kind string) bool {
-	return !slices.Contains([]string{NoMajority, NoWrites, MemberDown, StandbyDown, ProxyFailing, PrimaryChanged, ArchiveDamaged, DamageGone}, kind)
+	return !slices.Contains([]string{NoMajority, NoWrites, MemberDown, StandbyDown, ProxyFailing, PrimaryChanged, ArchiveDamaged, DamageGone, RolledBack}, kind)
 }
 
 // Rule describes a kind. Its Meaning never says where the commits are, because that is computed.
@@ -111,6 +112,8 @@ var table = map[string]Rule{
 		causedBy(NoMajority, MemberDown, "disk", "start-failed", "link-blocked", "pages-damaged"),
 	ArchiveDamaged: critical("Earlier restore points may be gone for good. If the newest backup is affected, holdfast takes another.",
 		"Run `holdfast backup list` to see which times can be restored. Find out what deleted or changed the objects, such as a lifecycle rule or a cleanup job.").global().aboutData(),
+	RolledBack: warning("Every later commit was given up, in all databases. The archive keeps those commits for as long as its retention lasts.",
+		"Tell the users of these databases, and empty the applications' caches. `holdfast status` says how to read what was given up.").global().aboutData(),
 	DamageGone:       warning("The damage that was found is gone, but its cause may remain.", "Check this host's disk and memory, and run `holdfast pages check`.").aboutData(),
 	"notify-failing": warning("You may miss alarms.", "Fix the receiver or the notify section, then run `holdfast notify test`.").onEachHost().after(0),
 

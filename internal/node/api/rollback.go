@@ -167,6 +167,26 @@ func rollbackOf(b cluster.Rollback) *Rollback {
 // Active reports whether a rollback is in progress.
 func (b *Rollback) Active() bool { return b != nil && cluster.Rollback{Phase: b.Phase}.Active() }
 
+// EndedWithin reports whether a rollback has given up commits, and opened for writes less than age ago.
+func (b *Rollback) EndedWithin(age time.Duration, now time.Time) bool {
+	return b != nil && b.Phase == cluster.RollbackDone && b.GivenUp != nil && now.Sub(b.Ended) < age
+}
+
+// Outcome describes a rollback that is done.
+func (b *Rollback) Outcome() string {
+	return fmt.Sprintf("at %s, the cluster was rolled back to %s, and gave up the commits until %s",
+		b.Ended.Local().Format(time.DateTime+" MST"), b.To, b.GivenUp)
+}
+
+// RollbackNotes describes the last rollback for a week.
+func RollbackNotes(s Status, now time.Time) []string {
+	b := s.Rollback
+	if !b.EndedWithin(7*24*time.Hour, now) {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s: read them with `holdfast branch create given-up-%d --timeline %[2]d`", b.Outcome(), b.GivenUp.Timeline)}
+}
+
 // Activity says what an active rollback is doing.
 func (b *Rollback) Activity() string {
 	if b.Phase == cluster.RollbackStopping {

@@ -216,12 +216,21 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	if l := s.Archive.LastLoss; l != nil && now.Sub(l.At) < eventAge {
 		o.Faults = append(o.Faults, archiveLoss(*l))
 	}
+	if b := s.Rollback; b.EndedWithin(eventAge, now) {
+		o.Faults = append(o.Faults, rolledBack(b))
+	}
 	for _, m := range s.Members {
 		if p := m.Pages; p != nil && !p.Damaged() && now.Sub(p.Latest.Found) < eventAge && p.Doubt.Until.Sub(p.Latest.Found) < briefDamage {
 			o.Faults = append(o.Faults, damageGone(m.Node, p.Latest))
 		}
 	}
 	return o
+}
+
+func rolledBack(b *api.Rollback) notify.Fault {
+	f := newFault(alarm.RolledBack, "", "", b.Outcome())
+	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.RolledBack, b.Since), true
+	return f
 }
 
 func damageGone(node string, damage pagecheck.Finding) notify.Fault {

@@ -77,3 +77,21 @@ func TestRollbackIsOnePlan(t *testing.T) {
 		t.Errorf("the plans are %v", got)
 	}
 }
+
+func TestRollbackIsTold(t *testing.T) {
+	ended := time.Now()
+	for _, c := range []struct {
+		phase cluster.RollbackPhase
+		after time.Duration
+		want  bool
+	}{{cluster.RollbackDone, time.Minute, true}, {cluster.RollbackDone, 2 * time.Hour, false}, {cluster.RollbackAbandoned, time.Minute, false}} {
+		s := rollingBack(c.phase)
+		s.Rollback.Since, s.Rollback.Ended, s.Rollback.GivenUp = 7, ended, &api.Position{Timeline: 1, LSN: "0/3000000"}
+		told := slices.ContainsFunc(Observe(s, make([]*api.Local, len(s.Members)), Past{}, ended.Add(c.after)).Faults, func(f notify.Fault) bool {
+			return f.Key == "rolled-back/7" && f.Event && f.Severity == notify.Warning
+		})
+		if told != c.want {
+			t.Errorf("%s, after %s: told is %t", c.phase, c.after, told)
+		}
+	}
+}

@@ -73,7 +73,7 @@ func Write(w io.Writer, s api.Status, now time.Time) error { return page.Execute
 
 func newView(s api.Status, now time.Time) view {
 	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(style), Script: template.JS(script), Plans: faults.PlanNotes(s), Answers: answers(s), Chart: newTimeline(s, now)}
-	v.Waiting = slices.Concat(s.Waiting, faults.CrashNotes(s, now), api.SavedWALNotes(s.Members))
+	v.Waiting = slices.Concat(s.Waiting, api.RollbackNotes(s, now), faults.CrashNotes(s, now), api.SavedWALNotes(s.Members))
 	v.Faults = slices.DeleteFunc(faults.Incidents(s), func(i notify.Incident) bool { return i.Worst() == notify.Info })
 	for _, m := range s.Members {
 		if m.Role == api.RolePrimary {
