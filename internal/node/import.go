@@ -19,7 +19,7 @@ import (
 
 // newImporter returns the part that runs `holdfast import`. On a witness it only forwards requests.
 func newImporter(p *process.Process, obs *observe.Observations, client *transport.Client) *pgimport.Runner {
-	h := pgimport.Host{Cluster: p.Config.Cluster, Self: string(p.Self), BinDir: p.Options.BinDir, OSUser: p.Options.OSUser, RunDir: p.Config.Run,
+	h := pgimport.Host{Cluster: p.Config.Cluster, Self: string(p.Self), BinDir: p.Options.BinDir, OSUser: p.Options.OSUser, RunDir: p.Config.Run, StateDir: p.Config.State,
 		ServerLog: filepath.Join(p.Config.State, "postgres.log"), Alarms: p.Alarms, Log: p.Log}
 	if _, port, err := net.SplitHostPort(p.Member.Postgres); err == nil {
 		h.DataDir = p.Config.Postgres.Data

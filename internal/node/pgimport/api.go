@@ -49,6 +49,7 @@ const (
 	OpCancel   Op = "cancel"
 	OpAbort    Op = "abort"
 	OpProbe    Op = "probe" // from the primary to each member
+	OpKey      Op = "key"   // likewise: store Key under the ID in Token, or return the key with that ID
 )
 
 // Request is a command for the primary's Runner.
@@ -60,6 +61,7 @@ type Request struct {
 	Timeout   time.Duration `json:"timeout,omitempty"`
 	Force     bool          `json:"force,omitempty"`
 	Needs     *check.Needs  `json:"needs,omitempty"`
+	Key       []byte        `json:"key,omitempty"`
 	Forwarded bool          `json:"forwarded,omitempty"`
 
 	AllowSuperusers []string `json:"allow_superusers,omitempty"` // whose sessions may stay during a cutover
@@ -73,6 +75,7 @@ type Reply struct {
 	Job     Job               `json:"job,omitzero"`
 	Settled bool              `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
 	Member  check.MemberFacts `json:"member,omitzero"`
+	Key     []byte            `json:"key,omitempty"`
 
 	// Revision is lost if an older agent answers or forwards, as are the request's newer options.
 	Revision int `json:"revision,omitempty"`

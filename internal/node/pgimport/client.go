@@ -93,7 +93,7 @@ func (c Client) check(ctx context.Context, q Request) (*Report, error) {
 	if len(q.Spec.ExcludeSchemas) > 0 {
 		if r, err := c.call(ctx, Request{Op: OpProgress}); err != nil {
 			return nil, err
-		} else if r.Revision < state.Revision {
+		} else if r.Revision < state.RevisionOptions {
 			return nil, report.Refuse("an agent is too old for --exclude-schema: upgrade holdfast on every member")
 		}
 	}

@@ -49,6 +49,8 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 		return reply, report.Refuse("the agent on %s and this command have different versions: upgrade holdfast", r.host.Self)
 	case q.Op == OpProbe && q.Needs != nil:
 		return Reply{Member: check.ProbeMember(ctx, r.local, *q.Needs)}, nil
+	case q.Op == OpKey:
+		return r.serveKey(q)
 	case primaryElsewhere && !q.Forwarded:
 		q.Forwarded = true
 		if reply, err = r.host.Ask(ctx, v.Primary, q); err != nil {
@@ -156,7 +158,8 @@ func (r *Runner) repeatStart(ctx context.Context, st state.State, spec state.Spe
 	if !sameOptions || spec.Source.Params["user"] != st.Source.Params["user"] {
 		return refuseInProgress(st)
 	}
-	if !reflect.DeepEqual(spec.Source, st.Source) {
+	stored, _ := r.unseal(ctx, st) // a lost key makes the credentials differ
+	if !reflect.DeepEqual(spec.Source, stored) {
 		src, err := r.local.OpenSource(ctx, spec.Source, "holdfast_import_check")
 		if err != nil {
 			return err
@@ -170,9 +173,13 @@ func (r *Runner) repeatStart(ctx context.Context, st state.State, spec state.Spe
 		} else if err != nil {
 			return err
 		}
+		source, sealed, err := r.seal(ctx, spec.Source)
+		if err != nil {
+			return err
+		}
 		if err := r.rewrite(ctx, func(now state.State) (state.State, error) {
 			if now.ID == st.ID && now.Phase.Active() {
-				now.Source = spec.Source
+				now.Source, now.Sealed = source, sealed
 			}
 			return now, nil
 		}); err != nil {

@@ -26,6 +26,7 @@ type Host struct {
 	Cluster, Self   string
 	BinDir, OSUser  string
 	DataDir, RunDir string
+	StateDir        string
 	ServerLog       string // the path of Postgres's log
 	Port            int
 	View            func() View
@@ -47,6 +48,7 @@ type View struct {
 type Runner struct {
 	host  Host
 	local *connect.Member
+	keys  *keyring
 	jobs  chan job // to the session that waits for a cutover
 
 	control sync.Mutex // held while the worker is started, stopped or replaced
@@ -67,7 +69,7 @@ type Runner struct {
 func NewRunner(h Host) *Runner {
 	local := &connect.Member{Cluster: h.Cluster, Self: h.Self, BinDir: h.BinDir, OSUser: h.OSUser,
 		DataDir: h.DataDir, RunDir: h.RunDir, ServerLog: h.ServerLog, Port: h.Port}
-	return &Runner{host: h, local: local, jobs: make(chan job)}
+	return &Runner{host: h, local: local, keys: newKeyring(h.StateDir), jobs: make(chan job)}
 }
 
 const watchInterval = 200 * time.Millisecond
@@ -167,11 +169,12 @@ func (r *Runner) runSession(ctx context.Context) (state.Phase, error) {
 	}
 	s, now := &session.Session{Member: r.local, Store: st, Log: r.host.Log, SetStep: r.setStep, Recovered: r.recovered}, st.State()
 	if now.Phase.Active() {
-		if s.Source, err = r.local.OpenSource(ctx, now.Source, now.Name()); err != nil {
+		source, locked := r.unseal(ctx, now)
+		if s.Source, err = r.local.OpenSource(ctx, source, now.Name()); err != nil {
 			return now.Phase, err
 		}
 		defer s.Source.Close()
-		s.Source.Identity, s.Source.Excluded = now.Identity, now.ExcludeSchemas
+		s.Source.Identity, s.Source.Excluded, s.Source.Locked = now.Identity, now.ExcludeSchemas, locked
 	}
 	a := &attempt{runner: r, session: s, preparer: copyschema.NewPreparer(s)}
 	a.cutover = cutover.NewSwitch(s, a.preparer)

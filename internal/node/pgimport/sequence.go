@@ -45,12 +45,16 @@ func (r *Runner) checkAndBegin(ctx context.Context, q Request, spec state.Spec) 
 	if q.Op == OpCheck || len(found.Report.Obstacles) > 0 {
 		return &found.Report, nil
 	}
+	var sealed *state.Sealed
+	if spec.Source, sealed, err = r.seal(ctx, spec.Source); err != nil {
+		return nil, err
+	}
 	return &found.Report, r.rewrite(ctx, func(st state.State) (state.State, error) {
 		if st.Phase.Active() {
 			return st, refuseInProgress(st)
 		}
 		return state.State{Version: state.FormatVersion, ID: connect.NewID(), Cluster: r.host.Cluster, Phase: state.PhaseCopying,
-			Started: time.Now().UTC().Truncate(time.Second), Spec: spec, SourceBytes: found.Report.Bytes, Notes: found.Report.Notes,
+			Started: time.Now().UTC().Truncate(time.Second), Spec: spec, Sealed: sealed, SourceBytes: found.Report.Bytes, Notes: found.Report.Notes,
 			Identity: found.Identity, ClosedLimit: found.ClosedLimit, KeptSalts: found.KeptSalts}, nil
 	})
 }
@@ -67,6 +71,8 @@ func (a *attempt) run(ctx context.Context) (err error) {
 		return cleanup.AfterCutover(ctx, s)
 	case st.Cluster != s.Member.Cluster:
 		return errors.Join(fmt.Errorf("this import was restored from cluster %s: remove it with `holdfast import abort`", st.Cluster), follow.Unsubscribe(ctx, s))
+	case s.Source.Locked != nil: // the next session asks the members again
+		return s.Source.Locked
 	case st.Phase == state.PhaseCutover: // an earlier session did not open the target
 		return cutover.Undo(ctx, s)
 	case st.Phase == state.PhaseCopying:

@@ -73,6 +73,7 @@ var parts = map[string]part{
 
 	"upgrade": {parallel: 1, guards: []guard{
 		{"import", in("e2e/importdb", "Offline RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump ApplicationKeepsWorking MoveOut")},
+		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},

@@ -297,7 +297,13 @@ func judgeTables(r *report.Report, spec state.Spec, f facts) {
 
 func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 	lacking := map[string][]string{}
-	needsRevision := len(spec.ExcludeSchemas) > 0 || closedLimit(spec, f) > 0
+	revision := 0
+	switch {
+	case spec.Source.HasSecrets():
+		revision = state.RevisionSealed
+	case len(spec.ExcludeSchemas) > 0, closedLimit(spec, f) > 0:
+		revision = state.RevisionOptions
+	}
 	for _, name := range slices.Sorted(maps.Keys(f.members)) {
 		m := f.members[name]
 		if m.Error != "" {
@@ -315,7 +321,7 @@ func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 			r.AddObstacle(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)),
 				"free or add disk space")
 		}
-		if m.Revision < state.Revision && needsRevision {
+		if m.Revision < revision {
 			r.AddObstacle("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")
 		}
 		if m.SourceError != "" {

@@ -25,6 +25,9 @@ type Info struct {
 	Files    map[string][]byte `json:"files,omitempty"` // contents of the TLS files, by keyword
 }
 
+// HasSecrets reports whether i has a password or TLS files.
+func (i Info) HasSecrets() bool { return i.Password != "" || len(i.Files) > 0 }
+
 // variables maps each supported keyword to its environment variable.
 var variables = map[string]string{
 	"host": "PGHOST", "port": "PGPORT", "user": "PGUSER", "dbname": "PGDATABASE", "password": "PGPASSWORD",

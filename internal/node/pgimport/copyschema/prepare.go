@@ -83,8 +83,8 @@ func syncRoles(ctx context.Context, s *session.Session, p connect.Pair) error {
 	}
 	user := st.Source.Params["user"]
 	unknown := slices.ContainsFunc(source, func(r roles.Role) bool { return r.Name == user && r.Login && !r.UsablePassword() })
-	if useGiven := unknown && st.Source.Password != ""; useGiven && slices.Contains(created, user) {
-		verifier, err := postgres.SCRAMVerifier(st.Source.Password, "")
+	if useGiven := unknown && s.Source.Password != ""; useGiven && slices.Contains(created, user) {
+		verifier, err := postgres.SCRAMVerifier(s.Source.Password, "")
 		if err != nil {
 			return err
 		}

@@ -87,6 +87,7 @@ func (sw *Switch) proveLogins(ctx context.Context, p connect.Pair) error {
 		return err
 	}
 	st := sw.Store.State()
+	st.Source.Password = sw.Source.Password // the stored one is sealed
 	c, readable, err := roles.ReadCarried(ctx, p.Source)
 	if err != nil {
 		return err

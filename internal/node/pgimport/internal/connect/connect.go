@@ -136,6 +136,7 @@ type Source struct {
 	Password string
 	Excluded []string // schemas that catalog queries skip
 	Identity string   // if set, a session on another database is refused
+	Locked   error    // if set, the credentials are unavailable, and every connection fails with it
 	dir      string   // holds the TLS files
 }
 
@@ -215,6 +216,9 @@ func sameIdentity(a, b string) bool {
 
 // dial uses the simple protocol, the only one that replication connections accept.
 func (s *Source) dial(ctx context.Context, database string, startup map[string]string, setup string) (*pgx.Conn, error) {
+	if s.Locked != nil {
+		return nil, s.Locked
+	}
 	config, err := pgx.ParseConfig(conninfo.Format(s.Params))
 	if err != nil {
 		return nil, err

@@ -71,6 +71,9 @@ type State struct {
 	Phase   Phase     `json:"phase"`
 	Started time.Time `json:"started"`
 	Spec
+	// Sealed has the password and the TLS files of Source. Releases before RevisionSealed left them in Source.
+	Sealed *Sealed `json:"sealed,omitempty"`
+
 	Identity    string `json:"identity"` // of the source database
 	SourceBytes int64  `json:"source_bytes"`
 	// ClosedLimit is the connection limit of the closed source: 1 if there is no other way back in.
@@ -104,6 +107,12 @@ type State struct {
 	Leftovers    []string  `json:"leftovers,omitempty"`      // statements for the user to run on the source
 }
 
+// Sealed is a conninfo.Info that is encrypted under a key outside the data directory.
+type Sealed struct {
+	Key  string `json:"key"` // its ID
+	Data []byte `json:"data"`
+}
+
 // Name is that of the slot, publication, subscription, sessions and temporary database.
 func (s State) Name() string { return "holdfast_import_" + s.ID }
 
@@ -119,11 +128,15 @@ func (s State) WaitingPhase() Phase {
 
 // Finish enters a final phase and forgets the credentials.
 func (s *State) Finish(phase Phase) {
-	s.Phase, s.Source.Password, s.Source.Files, s.Baseline = phase, "", nil, nil
+	s.Phase, s.Source.Password, s.Source.Files, s.Sealed, s.Baseline = phase, "", nil, nil, nil
 }
 
-// Revision counts the additions to FormatVersion that older agents would silently ignore.
-const Revision = 1
+// The revisions count the additions to FormatVersion that older agents would silently ignore.
+const (
+	RevisionOptions = 1 // ExcludeSchemas and ClosedLimit
+	RevisionSealed  = 2 // Sealed, and the consent to omissions
+	Revision        = RevisionSealed
+)
 
 // MarkOpen enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
 func (s *State) MarkOpen(activeJobs, idleJobs []int64) {
@@ -201,7 +214,7 @@ func decodeState(document []byte) (s State, err error) {
 	return s, err
 }
 
-// Row security without a policy hides the password from pg_read_all_data.
+// Row security without a policy hides the document from pg_read_all_data.
 const createStateSQL = `CREATE SCHEMA holdfast_import;
 CREATE TABLE holdfast_import.state (document text NOT NULL, durable_lsn pg_lsn NOT NULL);
 ALTER TABLE holdfast_import.state ENABLE ROW LEVEL SECURITY;
