@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -171,7 +172,13 @@ func newImportCutoverCmd(env Env) *cobra.Command {
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	timeout := cmd.Flags().Duration("timeout", 0, "longest time without writes (default 10s, or 1h for an offline import)")
 	allowed := cmd.Flags().StringArray("allow-superuser", nil, "go on although this superuser, which must not write, has sessions on the source; can be repeated")
+	accepted := cmd.Flags().StringSlice("accept-loss", nil, "go on although the copy lacks the part of the source with this `name`; can be repeated")
 	return onImport(env, cmd, func(ctx context.Context, c pgimport.Client, _ []string) error {
+		for _, name := range *accepted {
+			if known := pgimport.LossNames(); !slices.Contains(known, name) {
+				return withCode(exitUsage, fmt.Errorf("no loss is named %q: use %s", name, strings.Join(known, ", ")))
+			}
+		}
 		if cmd.Flags().Changed("timeout") && *timeout <= 0 {
 			return withCode(exitUsage, errors.New("--timeout must be positive"))
 		}
@@ -186,7 +193,7 @@ func newImportCutoverCmd(env Env) *cobra.Command {
 			return withCode(exitRefused, fmt.Errorf("a cutover cannot begin in phase %s: see `holdfast import status`", s.Phase))
 		}
 		cutover := c.NewCutover()
-		cutover.AllowSuperusers = *allowed
+		cutover.AllowSuperusers, cutover.AcceptLoss = *allowed, *accepted
 		return runCutover(ctx, env, cutover, s, *yes, *timeout)
 	})
 }

@@ -35,9 +35,10 @@ func TestBeyondTheDump(t *testing.T) {
 		}
 	}
 	s.source.admin("beyond", "CREATE FUNCTION pg_catalog.late() RETURNS int LANGUAGE sql AS 'SELECT 1'")
-	s.expect(4, cutover, "pg_catalog.late()")
+	s.expect(4, append(cutover, "--accept-loss", "builtin-changes"), "pg_catalog.late()")
 	s.source.admin("beyond", "DROP FUNCTION late")
-	s.finish()
+	s.expect(4, cutover, "public.unaccent(", "add --accept-loss builtin-changes")
+	s.finish("--accept-loss", "builtin-changes")
 	s.require("the target shows", s.onTarget(view), want)
 	s.Primary().Exec("postgres", strings.Join(regexp.MustCompile(`GRANT [^;]*;`).FindAllString(notes, -1), " "))
 	s.onTarget("ALTER ROLE writer CONNECTION LIMIT 3")
@@ -111,4 +112,21 @@ func TestNamesThatTheNewVersionTakes(t *testing.T) {
 	if !strings.Contains(notes, "of these: function public.array_sort(anyarray).") || !strings.Contains(notes, "of these: column public.jobs.system_user.") || strings.Contains(notes, "other argument types") {
 		t.Errorf("the notes are: %s", notes)
 	}
+}
+
+func TestOmissionsRefuseTheCutover(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t, 0)
+	s.createImportRole()
+	const alter = "ALTER FUNCTION public.unaccent(text) IMMUTABLE"
+	s.create("omitted", oneTable, "CREATE EXTENSION unaccent; CREATE EXTENSION postgres_fdw", alter,
+		"CREATE TABLE words AS SELECT 'mine' AS word; GRANT SELECT ON words TO app; ALTER EXTENSION unaccent ADD TABLE words",
+		"CREATE SERVER remote FOREIGN DATA WRAPPER postgres_fdw; CREATE USER MAPPING FOR writer SERVER remote OPTIONS (user 'me')",
+		"SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+	s.begin()
+	s.expect(1, append(cutover, "--accept-loss", "all"), "no loss is named")
+	s.expect(4, cutover, "public.unaccent(", "public.words", "writer on remote", "feed", "extension-rows,mapping-options,logical-slots", "were not stopped")
+	s.Primary().Exec("omitted", alter, "ALTER USER MAPPING FOR writer SERVER remote OPTIONS (user 'me')")
+	s.expect(4, append(cutover, "--accept-loss", "extension-rows"), "add --accept-loss logical-slots")
+	s.finish("--accept-loss", "extension-rows,logical-slots")
 }

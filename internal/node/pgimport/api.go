@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/check"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
@@ -31,6 +32,9 @@ const (
 	Refused    = report.Refused
 	Mismatched = report.Mismatched
 )
+
+// LossNames returns the names of what an import may omit, by which a user accepts that.
+func LossNames() []string { return cutover.OmissionNames() }
 
 // Path takes a Request on the admin socket and between agents.
 const Path = "/import"
@@ -65,6 +69,7 @@ type Request struct {
 	Forwarded bool          `json:"forwarded,omitempty"`
 
 	AllowSuperusers []string `json:"allow_superusers,omitempty"` // whose sessions may stay during a cutover
+	AcceptLoss      []string `json:"accept_loss,omitempty"`      // of LossNames
 }
 
 // Reply answers a Request.

@@ -125,6 +125,7 @@ func (c Client) Abort(ctx context.Context, force bool) (Status, error) {
 type Cutover struct {
 	Client
 	AllowSuperusers []string // whose sessions may stay on the source
+	AcceptLoss      []string // of LossNames
 
 	token string
 }
@@ -134,7 +135,7 @@ func (c Client) NewCutover() Cutover { return Cutover{Client: c, token: connect.
 
 // run waits for a job. An interruption cancels it, and still waits for its outcome.
 func (c Cutover) run(ctx context.Context, q Request) (Reply, error) {
-	q.Token, q.AllowSuperusers = c.token, c.AllowSuperusers
+	q.Token, q.AllowSuperusers, q.AcceptLoss = c.token, c.AllowSuperusers, c.AcceptLoss
 	if _, err := c.call(ctx, q); err != nil {
 		if report.IsRefusal(err) {
 			return Reply{}, err

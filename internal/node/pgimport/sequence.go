@@ -227,6 +227,9 @@ func (a *attempt) verify(ctx context.Context, q Request, result *Job) error {
 	if err := a.cutover.CheckBlockers(ctx, pairs[0]); err != nil {
 		return err
 	}
+	if err := a.cutover.CheckOmissions(ctx, pairs[0], q.AcceptLoss); err != nil {
+		return err
+	}
 	if rel := a.monitor.Relay(); rel != nil { // an offline import compares its tables after writes stop
 		if result.Tables, err = compare.ReplicatedTables(ctx, s, pairs, rel); err != nil {
 			return err
@@ -250,7 +253,7 @@ func (a *attempt) switchOver(ctx context.Context, q Request, result *Job) error 
 	if a.session.Store.State().Offline {
 		timeout = cmp.Or(q.Timeout, defaultOfflineTimeout)
 	}
-	outcome, err := a.cutover.Run(ctx, a.monitor.Relay(), timeout, q.AllowSuperusers)
+	outcome, err := a.cutover.Run(ctx, a.monitor.Relay(), timeout, q.AllowSuperusers, q.AcceptLoss)
 	result.Reopened = outcome.Reopened
 	if err != nil {
 		return err

@@ -294,22 +294,37 @@ func DescribeCopy(ctx context.Context, r *report.Report, p connect.Pair) error {
 		`, (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
 		WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)), '{}') FROM ` + catalog.UserRelationsSQL +
 		` WHERE c.oid IN (SELECT inhrelid FROM pg_inherits) AND relkind IN ('r', 'f')`
-	// copyschema.FindUndumped cannot see a change in the transaction that created the extension.
-	const functionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), ` +
-		`concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
-		FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
 	for _, x := range []struct{ sql, text string }{
-		{functionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " +
+		{extensionFunctionsSQL, "These functions of extensions have other attributes here, such as IMMUTABLE; if you altered them, repeat that as " +
 			connect.Superuser + " before the cutover"},
 		{ownersSQL, "Only a superuser may own these objects here, so they belong to " + connect.Superuser},
 		{columnsSQL, "These tables get their inherited columns first, which changes SELECT * and INSERT without a column list"},
 	} {
-		source, err1 := pgsql.Value[map[string]string](ctx, p.Source, x.sql)
-		target, err2 := pgsql.Value[map[string]string](ctx, p.Target, x.sql)
-		if err := errors.Join(err1, err2); err != nil {
+		names, err := differingKeys(ctx, p, x.sql)
+		if err != nil {
 			return err
 		}
-		r.AddNote(x.text, slices.DeleteFunc(slices.Sorted(maps.Keys(source)), func(name string) bool { return target[name] == "" || target[name] == source[name] }))
+		r.AddNote(x.text, names)
 	}
 	return nil
+}
+
+const extensionFunctionsSQL = `SELECT coalesce(json_object_agg(format('%s (%s %s)', p.oid::regprocedure, extname, extversion), ` +
+	`concat(provolatile, proisstrict, prosecdef, proconfig)), '{}')
+	FROM pg_proc p JOIN pg_depend ON classid = p.tableoid AND objid = p.oid AND deptype = 'e' JOIN pg_extension e ON e.oid = refobjid`
+
+// ExtensionFunctions returns those with other attributes on the target. copyschema.FindUndumped cannot
+// see a change in the transaction that created the extension.
+func ExtensionFunctions(ctx context.Context, p connect.Pair) ([]string, error) {
+	return differingKeys(ctx, p, extensionFunctionsSQL)
+}
+
+// differingKeys runs a query for a JSON object on both sides, and compares the keys that both have.
+func differingKeys(ctx context.Context, p connect.Pair, sql string) ([]string, error) {
+	source, err1 := pgsql.Value[map[string]string](ctx, p.Source, sql)
+	target, err2 := pgsql.Value[map[string]string](ctx, p.Target, sql)
+	if err := errors.Join(err1, err2); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(source)), func(name string) bool { return target[name] == "" || target[name] == source[name] }), nil
 }

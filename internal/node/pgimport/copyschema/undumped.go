@@ -51,10 +51,34 @@ func SyncUndumped(ctx context.Context, p connect.Pair) ([]undumped.Change, error
 	return changes, nil
 }
 
+func isManaged(sourceRoles []roles.Role) bool {
+	return slices.ContainsFunc(sourceRoles, func(r roles.Role) bool { return catalog.IsProviderRole(r.Name) || r.Name == "heroku_admin" })
+}
+
+// FindUnrepeated returns the user's changes that the import cannot repeat, and that nobody has made on the target.
+func FindUnrepeated(ctx context.Context, p connect.Pair) (lost []string, _ error) {
+	changes, err := FindUndumped(ctx, p.Source)
+	if err != nil {
+		return nil, err
+	}
+	sourceRoles, _, err := roles.Read(ctx, p.Source)
+	if err != nil {
+		return nil, err
+	}
+	made, err := undumped.Find(ctx, p.Target)
+	for _, c := range changes {
+		byProvider := c.Extension == "" && isManaged(sourceRoles)
+		if c.Kind == undumped.Altered && !byProvider && !slices.Contains(made, c) {
+			lost = append(lost, c.String())
+		}
+	}
+	return lost, err
+}
+
 // JudgeUndumped reports the changes that cannot be repeated. On a managed service only the provider
 // can have made an object in pg_catalog, and the user cannot move it.
 func JudgeUndumped(r *report.Report, changes []undumped.Change, sourceRoles []roles.Role) {
-	managed := slices.ContainsFunc(sourceRoles, func(r roles.Role) bool { return catalog.IsProviderRole(r.Name) || r.Name == "heroku_admin" })
+	managed := isManaged(sourceRoles)
 	var lost []string
 	for _, c := range changes {
 		switch {

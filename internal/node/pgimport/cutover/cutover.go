@@ -48,7 +48,7 @@ type Result struct {
 // Run closes the source and opens the target. After an error the source is open, or the
 // phase is still cutover, so that the next session decides from the stored state.
 // rel is nil for an offline import. timeout limits the time without writes.
-func (sw *Switch) Run(ctx context.Context, rel *relay.Relay, timeout time.Duration, allowSuperusers []string) (result Result, _ error) {
+func (sw *Switch) Run(ctx context.Context, rel *relay.Relay, timeout time.Duration, allowSuperusers, acceptLoss []string) (result Result, _ error) {
 	pairs, closeAll, err := sw.OpenPairs(ctx, allowSuperusers)
 	if err != nil {
 		return result, err
@@ -59,6 +59,9 @@ func (sw *Switch) Run(ctx context.Context, rel *relay.Relay, timeout time.Durati
 		return result, err
 	}
 	defer pgsql.Close(control)
+	if err := sw.CheckOmissions(ctx, pairs[0], acceptLoss); err != nil {
+		return result, err
+	}
 	f, err := sw.rehearse(ctx, rel, pairs, timeout)
 	if err != nil {
 		return result, err
