@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
@@ -216,7 +217,7 @@ func (s *Service) checkScratchSpace(dir string, need int64) error {
 func scratchReserve(size uint64, inPod bool) uint64 {
 	reserve := min(max(lowSpace, size/20), size/4)
 	if inPod {
-		return max(reserve, uint64(diskspace.PodReserve(int64(size))))
+		return max(reserve, uint64(restored.PodReserve(int64(size))))
 	}
 	return reserve
 }

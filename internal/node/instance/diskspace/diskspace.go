@@ -21,10 +21,6 @@ const minFreeInodes = 256
 // bootstrapSpace is the additional space that a new data directory needs.
 const bootstrapSpace = 128 << 20
 
-// PodReserve returns what a temporary copy must leave free on a file system of this size in a pod.
-// A volume may be on the node's own disk, and by default the kubelet evicts pods below 15 % free.
-func PodReserve(size int64) int64 { return size / 5 }
-
 // Free returns the bytes available to an unprivileged user.
 func Free(path string) (int64, error) {
 	free, _, err := Stat(path)

@@ -40,3 +40,7 @@ type Plan struct {
 	// Fill restores into dir. It sets Version, Backup, Stop, the last commit, Limits and Warnings.
 	Fill func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (Copy, error)
 }
+
+// PodReserve returns what a restored copy must leave free on a file system of this size in a pod.
+// A volume may be on the node's own disk, and by default the kubelet evicts pods below 15 % free.
+func PodReserve(size int64) int64 { return size / 5 }

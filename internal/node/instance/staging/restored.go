@@ -140,7 +140,7 @@ func (sa *Area) restoreSpace(path string) (free, reserve int64, err error) {
 	free, size, err := diskspace.StatFor(path)
 	reserve = 3 * diskspace.MinFree / 2
 	if sa.InPod {
-		reserve = max(reserve, diskspace.PodReserve(size))
+		reserve = max(reserve, restored.PodReserve(size))
 	}
 	return free, reserve, err
 }
