@@ -109,7 +109,8 @@ var rareFlags = []struct {
 	title, command string // "" for every command
 	names          *regexp.Regexp
 }{
-	{"Start from an archive", "init", regexp.MustCompile(`^(from-|to-|before-xid)`)},
+	{"Start from an archive", "init", regexp.MustCompile(`^(from-|to-|before-xid|accept-loss)`)},
+	{"Special cases", "restore", regexp.MustCompile(`^(accept-loss|keep-jobs|old-archive|jobs|user|wait)$`)},
 	{"Paths and ports", "init", regexp.MustCompile(`^(etc|state|run|data|bin|user|(agent-|http-)?port)$`)},
 	{"Bucket access", "init", regexp.MustCompile(`^archive-`)},
 	{"Bucket access", "", regexp.MustCompile(`(^|-)(aws-profile|ca-file|path-style|region|age-identity-file)$`)},

@@ -30,8 +30,13 @@ UPDATE pg_subscription SET subenabled = false, subslotname = NULL`
 
 var resumeRow = regexp.MustCompile(`resume = "((?:[0-9a-f]{2})+) ((?:[0-9a-f]{2})+)"`)
 
-func (j *job) detachSubscriptions(ctx context.Context) error {
-	out, err := j.install.SingleUser(ctx, j.Dir, detachSQL)
+// detachSubscriptions needs the limits under which the directory's prepared transactions fit.
+func (j *job) detachSubscriptions(ctx context.Context, limits map[string]string) error {
+	var settings []string
+	for name, value := range limits {
+		settings = append(settings, name+"="+value)
+	}
+	out, err := j.install.SingleUser(ctx, j.Dir, detachSQL, settings...)
 	if err != nil {
 		return fmt.Errorf("disable the subscriptions: %w\nA restore with --keep-jobs leaves them as they are", err)
 	}

@@ -68,7 +68,7 @@ func (j *job) recover(ctx context.Context) error {
 		err = j.checkEnd(feed)
 	}
 	if err == nil && j.PauseJobs {
-		err = j.detachSubscriptions(ctx)
+		err = j.detachSubscriptions(ctx, j.limitsFor(feed.lastLimits, configured))
 	}
 	if err == nil && j.Delta {
 		err = j.endReplay()

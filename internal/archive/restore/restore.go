@@ -226,7 +226,13 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 		j.lose(SuspectBackup, "backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
 	}
 	if v := j.backup.Verification; v != nil && !v.OK {
-		j.lose(FailedVerification, "backup %s failed its last verification. Check the data, or choose another with --backup.", j.backup.ID)
+		const text = "backup %s failed its last verification. Check the data, or choose another with --backup."
+		// A restore checks every object that it reads, so one that reaches its target has met no damaged one.
+		if v.Failure == "" && o.Target != (Target{}) {
+			j.warn(text, j.backup.ID)
+		} else {
+			j.lose(FailedVerification, text, j.backup.ID)
+		}
 	}
 	return j, nil
 }

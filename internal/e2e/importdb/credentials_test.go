@@ -39,7 +39,7 @@ func TestCredentialsStayOutOfTheWAL(t *testing.T) {
 
 	next := m.Standbys()[0]
 	removeKeys(t, next) // as on a member that has joined since
-	m.Primary().MustRun("switchover", "--to", next.Name, "--yes")
+	m.Primary().MustRun("switchover", next.Name, "--yes")
 	m.awaitReady()
 
 	removeKeys(t, m.Nodes...)

@@ -265,3 +265,15 @@ func TestQuietCluster(t *testing.T) {
 	c.Nodes[0].MustRun("fence", "a", "--yes")
 	c.awaitEvent("firing no-writes")
 }
+
+func TestRollbackIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	c.Primary().Exec("postgres", "SELECT pg_create_restore_point('before')", "CREATE TABLE public.mistake ()")
+	c.Primary().MustRun("cluster", "rollback", "--to-name=before", "--yes")
+	c.awaitEvent(fmt.Sprint("event rolled-back/", c.AwaitHealthy().Rollback.Since))
+	if told := texts(c.settled()); strings.Count(told, "gave up the commits until") != 1 {
+		t.Errorf("it sent:\n%s", told)
+	}
+}

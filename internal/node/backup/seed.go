@@ -149,7 +149,7 @@ func (s *Service) RestoreFirst(ctx context.Context, c config.FromArchive, tables
 		}
 		return refuseLosses(left, work)
 	}
-	if err := os.RemoveAll(record.Path); err != nil {
+	if err := os.Remove(record.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	if err := os.Rename(work, s.DataDir); err != nil {

@@ -96,7 +96,7 @@ func (rn *Runner) serveOnPrimary(ctx context.Context, q api.RollbackRequest, out
 }
 
 const preparedSQL = `SELECT database::text, gid, prepared, format('COMMIT PREPARED %L;', gid), format('ROLLBACK PREPARED %L;', gid)
-	FROM pg_prepared_xacts WHERE prepared < to_timestamp($1::int8) ORDER BY prepared`
+	FROM pg_prepared_xacts WHERE prepared < coalesce(to_timestamp(nullif($1::int8, 0)), 'infinity') ORDER BY prepared`
 
 // listPrepared returns the prepared transactions from before the last rollback. The preview cannot
 // list them, because a standby does not show any.

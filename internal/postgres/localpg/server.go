@@ -37,9 +37,9 @@ func serverArgs(dataDir string, settings ...string) []string {
 }
 
 // SingleUser runs statements, one per line, as the bootstrap superuser on a
-// stopped data directory.
-func (in Install) SingleUser(ctx context.Context, dataDir, sql string) (out string, err error) {
-	settings := []string{"wal_buffers=-1"} // the directory may come from a larger host
+// stopped data directory, with extra settings ("name=value").
+func (in Install) SingleUser(ctx context.Context, dataDir, sql string, settings ...string) (out string, err error) {
+	settings = append(slices.Clone(settings), "wal_buffers=-1") // the directory may come from a larger host
 	if in.major >= 14 {
 		settings = append(settings, "min_dynamic_shared_memory=0")
 	}

@@ -41,7 +41,7 @@ var parts = map[string]part{
 		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
 		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
 			ProvisionalRecoveryAcknowledgesNothing`)},
-		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown")},
+		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown RollbackIsTold")},
 		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
 		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
 		{"drivers", in("postgres/dsn", "Retry")},
