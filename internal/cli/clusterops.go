@@ -188,15 +188,19 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 		Long: "Make this node the primary and only member, when a majority of the hosts is lost for good. Run it on\n" +
 			"the survivor, with its agent running. The command shows what may be lost and asks for confirmation.\n" +
 			"All other members are removed; add new ones with `holdfast cluster join`.\n\n" +
-			"It refuses while another member's Postgres shows signs of life, or a primary writes to the archive. If the\n" +
+			"The node first replays the WAL that the archive has beyond its own. The command refuses if the archive\n" +
+			"cannot be read, or has commits that the node cannot replay.\n\n" +
+			"It also refuses while another member's Postgres shows signs of life, or a primary writes to the archive. If the\n" +
 			"agent stops or a member returns before this node is about to accept writes, the recovery is rolled back.\n" +
 			"After that it is final, even if no client has connected yet.",
 		Example: "  holdfast cluster recover",
 	}
+	var allowUnreplayed bool
+	allowUnreplayedFlag(cmd, &allowUnreplayed)
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	return onAgent(env, cmd, func(ctx context.Context, c admin.Client, _ []string) (string, error) {
 		var declined error
-		s, err := c.Recover(ctx, func(warning string) error {
+		s, err := c.Recover(ctx, allowUnreplayed, func(warning string) error {
 			declined = confirm(env, *yes, warning)
 			return declined
 		})

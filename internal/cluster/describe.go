@@ -69,6 +69,8 @@ func Describe(e Effect) string {
 		return fmt.Sprintf("clone the data directory from %s", x.From().Node)
 	case FetchWAL:
 		return fmt.Sprintf("fetch missing WAL from %s", x.From)
+	case ReplayArchive:
+		return "fetch missing WAL from the archive"
 	case Archive:
 		return fmt.Sprintf("archive WAL under epoch %d", x.Epoch)
 	case EnsureSlot:
@@ -97,6 +99,9 @@ func describeMessage(x Send) string {
 		}
 		return fmt.Sprintf("to %s: %s for epoch %d", x.To, what, m.Epoch)
 	case CatchUp:
+		if m.ReplayFor != 0 {
+			return fmt.Sprintf("to %s: fetch missing WAL from the archive", x.To)
+		}
 		return fmt.Sprintf("to %s: fetch missing WAL from %s", x.To, m.From)
 	case Handover:
 		return fmt.Sprintf("to %s: primary stopped, elect %s", x.To, m.Target)

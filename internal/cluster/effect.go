@@ -187,6 +187,14 @@ type FetchWAL struct {
 	Until LSN
 }
 
+// ReplayArchive appends the archived WAL that change.PlanReplay chooses, and removes none. Nothing
+// is confirmed to anybody by it. After a failure, a part of that WAL may have been appended.
+type ReplayArchive struct {
+	ID       uint64
+	Chain    []Branch
+	Survivor bool // see change.Candidate
+}
+
 // EnsureSlot keeps a physical slot for Member, with a cap on what it may hold back. It drops the
 // unused slots of the node's other incarnations.
 type EnsureSlot struct{ Member Member }
@@ -249,6 +257,7 @@ func (PingPostmaster) effect()     {}
 func (ProbeLink) effect()          {}
 func (Reclone) effect()            {}
 func (FetchWAL) effect()           {}
+func (ReplayArchive) effect()      {}
 func (EnsureSlot) effect()         {}
 func (Archive) effect()            {}
 func (EndSenders) effect()         {}
@@ -294,7 +303,7 @@ func Effects() []Effect {
 	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{}, PingPostmaster{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
-		FetchWAL{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}
+		FetchWAL{}, ReplayArchive{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}
 }
 
 // Alarms returns every kind of alarm.

@@ -23,6 +23,7 @@ type election struct {
 	force    *Announcement // a person accepted this loss
 	forceFor Epoch
 	forceCmd uint64
+	replay   archiveReplay
 	calmAt   time.Duration // since when the primary has been well and elsewhere
 	named    time.Duration // when the last election ended
 
@@ -261,6 +262,9 @@ func (m *machine) runElection() {
 	if m.elect.sentAt < 0 || m.now-m.elect.sentAt >= m.cfg.Timing.Heartbeat {
 		m.elect.sentAt = m.now
 		m.sendRecruits()
+		if m.replaying() {
+			m.requestReplay()
+		}
 	}
 	if m.prop.id == 0 {
 		m.decide()
@@ -293,7 +297,7 @@ func (m *machine) report(r Report) {
 	for _, s := range r.Seen {
 		m.sees(s)
 	}
-	if m.passesOver(r.Member) {
+	if m.passesOver(r.Member) || m.elect.replay.outdates(r) {
 		return
 	}
 	reports := dropReports(m.elect.reports, func(x Report) bool { return x.Member.Node == r.Member.Node })
@@ -312,6 +316,9 @@ func dropReports(s []Report, drop func(Report) bool) []Report {
 }
 
 func (m *machine) decide() {
+	if len(m.elect.reports) == 0 && m.replaying() {
+		return
+	}
 	if len(m.elect.reports) == 0 {
 		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
 		return
@@ -419,18 +426,18 @@ func (m *machine) electProposed(kind propKind, o Outcome) {
 	}
 }
 
-// nameForced names the best that can be had, after a person accepted the loss:
-// never below what was announced. S is emptied: the others may hold anything.
+// nameForced names the best that can be had, after a person accepted the loss and the archive was
+// replayed: never below what was announced. S is emptied: the others may hold anything.
 func (m *machine) nameForced() {
-	if m.now-m.elect.since < m.cfg.Timing.Suspect {
+	if m.now-m.elect.since < m.cfg.Timing.Suspect || m.replaying() {
 		return // whoever is alive should have answered
 	}
 	var best holder
 	chain := m.held(m.elect.reports)
-	for _, h := range m.place(m.elect.reports, chain) {
-		if h.common == 0 || h.diverged || !h.Qualified || h.Replayable < h.pos.LSN {
-			continue
-		}
+	candidates := slices.DeleteFunc(m.place(m.elect.reports, chain), func(h holder) bool {
+		return h.common == 0 || h.diverged || !h.Qualified || h.Replayable < h.pos.LSN
+	})
+	for _, h := range candidates {
 		if best.Member.Node == "" || best.pos.Less(h.pos) || best.pos == h.pos && best.Damaged && !h.Damaged {
 			best = h
 		}
@@ -438,13 +445,13 @@ func (m *machine) nameForced() {
 	if best.Member.Node == "" {
 		return
 	}
-	tl := chain[best.common-1].Timeline
-	if a := m.elect.force; tl < a.Timeline || tl == a.Timeline && best.pos.LSN < a.LSN {
-		m.mark(MarkForcedRefused)
-		m.answer(m.elect.forceCmd, false, "no reachable node has the WAL that was reported as safe; run the command again for a new estimate")
-		if !m.is(RefusedForceStays) {
-			m.elect.force = nil
-		}
+	kept := Point{Timeline: chain[best.common-1].Timeline, End: best.pos.LSN}
+	belowAnnounced := kept.before(Point{Timeline: m.elect.force.Timeline, End: m.elect.force.LSN})
+	if m.beginReplay(candidates, best, belowAnnounced) {
+		return
+	}
+	if belowAnnounced {
+		m.refuseForced()
 		return
 	}
 	next := m.named(best.Member, chain[:best.common], best.pos.LSN)
@@ -453,6 +460,19 @@ func (m *machine) nameForced() {
 	next.S, next.K = nil, 0
 	next.Degraded = Degraded{LSN: best.pos.LSN, Wall: m.wall}
 	m.propose(propName, next, "elect "+string(best.Member.Node)+" with possible data loss")
+}
+
+// refuseForced lets a confirmation expire that cannot be met.
+func (m *machine) refuseForced() {
+	m.mark(MarkForcedRefused)
+	why := "no reachable node has the WAL that was reported as safe"
+	if r, _ := m.replayReport(); r.ReplayFailure != "" {
+		why = string(r.Member.Node) + " could not replay the archive: " + r.ReplayFailure
+	}
+	m.answer(m.elect.forceCmd, false, why+"; run the command again for a new estimate")
+	if !m.is(RefusedForceStays) {
+		m.elect.force = nil
+	}
 }
 
 // nameUnrecruited is what NoRecruit does: the highest heartbeat is named.

@@ -243,6 +243,10 @@ type Command struct {
 	RequireDrain bool `json:"RequireDrain,omitempty"`
 	// FullCopy makes the agent of Node copy everything for a Reinit.
 	FullCopy bool `json:"FullCopy,omitempty"`
+	// Offers has what the members could take from the archive in a forced failover. The agent adds it if there is an archive.
+	Offers []ArchiveOffer `json:"Offers,omitempty"`
+	// AllowUnreplayed lets a forced failover go on without commits that the archive may have.
+	AllowUnreplayed bool `json:"AllowUnreplayed,omitempty"`
 }
 
 // Announcement is what FailoverAllowDataLoss may cost: everything beyond LSN on
@@ -255,7 +259,8 @@ type Announcement struct {
 	// missing; the true loss may go beyond it.
 	Known Sighting `json:"Known"`
 	// Version is that of the cluster state. The confirmation expires when it changes.
-	Version uint64 `json:"Version,omitempty"`
+	Version uint64     `json:"Version,omitempty"`
+	Archive ArchiveUse `json:"Archive,omitempty"`
 }
 
 func (Started) event()          {}

@@ -66,8 +66,10 @@ func (m *machine) opDone(kind opKind, e Done) {
 			m.rebuilt = n.Reinit
 		}
 	case opFetch:
-		m.rec.stage, m.rec.id = recInspect, m.id()
-		m.emit(InspectWAL{ID: m.rec.id})
+		if m.rec.stage == recFetch { // otherwise the election is over
+			m.rec.fetchFailure = e.Why
+			m.recruitEnter(recInspect)
+		}
 	}
 }
 

@@ -97,13 +97,21 @@ type Report struct {
 	Seen            []Sighting `json:"Seen"`
 	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
 	Damaged         bool       `json:"Damaged,omitempty"`      // it has a damaged page
+
+	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // false from agents that predate replay.go
+	ReplayedFor    uint64 `json:"ReplayedFor,omitempty"`    // the last CatchUp.ReplayFor of this election
+	ReplayFailure  string `json:"ReplayFailure,omitempty"`  // why that replay may be incomplete
 }
 
-// CatchUp asks a recruit to fetch WAL up to Until from another recruit.
+// CatchUp asks a recruit to fetch WAL up to Until from another recruit, or to replay the archive.
 type CatchUp struct {
 	Epoch Epoch  `json:"Epoch"`
 	From  NodeID `json:"From"`
 	Until LSN    `json:"Until"`
+
+	// ReplayFor identifies the forced failover for which the archive is replayed along Chain, once.
+	ReplayFor uint64   `json:"ReplayFor,omitempty"`
+	Chain     []Branch `json:"Chain,omitempty"`
 }
 
 // Handover says that the primary of Epoch has stopped cleanly for a switchover

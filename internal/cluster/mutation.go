@@ -101,6 +101,10 @@ const (
 	RollbackConsentStays               // a confirmation still counts after writes have reopened
 	RollbackUnmarked                   // the history does not record that a rollback gave commits up
 	ElectsGivenUp                      // a member with the history from before a rollback can be promoted
+	ForceSkipsArchive                  // a forced failover does not replay the archive
+	ForceIgnoresUnreadArchive          // a forced failover needs no separate consent when the archive cannot be read
+	RecoverySkipsArchive               // a recovery does not replay the archive
+	ReplaysGivenUp                     // the replay of the archive goes past a fork of the cluster's history
 	MutationEnd
 )
 

@@ -27,6 +27,7 @@ var mutationNames = [MutationEnd]string{
 	"deletes-last-copy", "repairs-last-copy", "swaps-unrecorded", "rewind-unmarked",
 	"required-unblocked", "required-goes-short", "refused-force-stays", "force-outlives-change", "recovery-ignores-lost-wal", "waits-for-wiped",
 	"gives-up-unarchived", "elects-unconfirmed-copy", "discards-offered-copy", "rollback-consent-stays", "rollback-unmarked", "elects-given-up",
+	"force-skips-archive", "force-ignores-unread-archive", "recovery-skips-archive", "replays-given-up",
 }
 
 func (m Mutation) String() string {

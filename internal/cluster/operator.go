@@ -236,33 +236,61 @@ func (m *machine) movedOn(a Announcement) bool {
 	return a.Version != 0 && (a.Version != m.cluster.Version || now.Timeline > a.Known.Timeline || now.Timeline == a.Known.Timeline && now.LSN > a.Known.LSN)
 }
 
-// announce says what a forced failover would keep, from what is known now.
-func (m *machine) announce(c Command) {
-	a := Announcement{Version: m.cluster.Version}
-	better := func(s Sighting, t Timeline, l LSN) bool { return t < s.Timeline || t == s.Timeline && l < s.LSN }
+// prospect is a member that a forced failover could promote.
+type prospect struct {
+	node  NodeID
+	local Point // the end of its WAL
+	offer ArchiveOffer
+}
+
+// beats prefers the most WAL after a replay, and then a replay that is known to be complete.
+func (p prospect) beats(o prospect) bool {
+	mine, theirs := p.offer.Kept(p.local, false), o.offer.Kept(o.local, false)
+	return o.node == "" || theirs.before(mine) || theirs == mine && p.offer.Problem == "" && o.offer.Problem != ""
+}
+
+func (m *machine) bestProspect(c Command) (best prospect) {
 	consider := func(id NodeID, s Sighting, fit bool) {
-		if s.Member.Incarnation == 0 || id == m.cluster.Primary.Node {
+		if s.Member.Incarnation == 0 || id == m.cluster.Primary.Node || !fit || !m.fresh(id) || c.Node != "" && c.Node != id {
 			return
 		}
-		if fit && m.fresh(id) && (c.Node == "" || c.Node == id) && (a.Candidate == "" || better(s, a.Timeline, a.LSN)) {
-			a.Candidate, a.Timeline, a.LSN = id, s.Timeline, s.LSN
+		p := prospect{id, Point{Timeline: s.Timeline, End: s.LSN}, m.offerOf(c, s.Member)}
+		if p.beats(best) {
+			best = p
 		}
 	}
 	for _, p := range m.peers {
 		consider(p.id, Sighting{p.hb.Member, p.hb.Timeline, p.hb.End}, p.hb.Qualified)
 	}
 	consider(m.cfg.Self, m.ownSighting(), m.qualified())
-	for _, s := range m.seen {
-		if !m.fresh(s.Member.Node) && better(s, a.Known.Timeline, a.Known.LSN) {
-			a.Known = s
-		}
-	}
-	if a.Candidate == "" {
+	return best
+}
+
+// announce says what a forced failover would keep, from what is known now.
+func (m *machine) announce(c Command) {
+	best := m.bestProspect(c)
+	if best.node == "" {
 		m.answer(c.ID, false, "no promotable node is reachable")
 		return
 	}
+	if err := best.offer.Check(c.AllowUnreplayed); err != nil {
+		m.answer(c.ID, false, err.Error())
+		return
+	}
+	kept := best.offer.Kept(best.local, c.AllowUnreplayed)
+	a := Announcement{Candidate: best.node, Timeline: kept.Timeline, LSN: kept.End, Version: m.cluster.Version, Archive: ArchiveSkipped}
+	if best.offer.WorthTrying() {
+		a.Archive = ArchiveReplayed
+	}
+	for _, s := range m.seen {
+		later := a.Known.Timeline < s.Timeline || a.Known.Timeline == s.Timeline && a.Known.LSN < s.LSN
+		if later && !m.fresh(s.Member.Node) {
+			a.Known = s
+		}
+	}
 	m.mark(MarkAnnounce)
 	text := fmt.Sprintf("%s would become primary. Everything written after %s on timeline %d may be lost.", a.Candidate, a.LSN.Text(), a.Timeline)
+	text += best.offer.Describe(c.AllowUnreplayed)
 	if a.Known.Member.Node != "" {
 		text += fmt.Sprintf(" Unreachable node %s was last seen at %s on timeline %d and may have later WAL.",
 			a.Known.Member.Node, a.Known.LSN.Text(), a.Known.Timeline)

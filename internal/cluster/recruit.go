@@ -14,7 +14,7 @@ const (
 	recReceivers              // every walreceiver that existed then goes
 	recInspect                // what the directory holds is read
 	recDone                   // reported; nothing grows from here on
-	recFetch                  // WAL is fetched from another recruit
+	recFetch                  // WAL is fetched from another recruit, or from the archive
 )
 
 type recruiting struct {
@@ -28,6 +28,9 @@ type recruiting struct {
 	former  bool // we are the last one named
 	again   bool // the step failed, and is due again at retryAt
 	retryAt time.Duration
+
+	replayedFor  uint64 // see CatchUp.ReplayFor
+	fetchFailure string
 }
 
 func (m *machine) recruit(from NodeID, r Recruit) {
@@ -131,6 +134,7 @@ func (m *machine) makeReport() {
 		r.Qualified = r.Qualified && shown.End == r.End
 		r.History, r.End, r.SelfPromoted = shown.History, shown.End, true
 	}
+	m.rec.report.ReplaysArchive, m.rec.report.ReplayedFor, m.rec.report.ReplayFailure = true, m.rec.replayedFor, m.rec.fetchFailure
 	n, _ := m.cluster.Node(m.cfg.Self)
 	m.rec.report.Damaged = m.damaged(m.cfg.Self)
 	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0 ||
@@ -153,16 +157,24 @@ func (m *machine) sendReport() {
 	m.emit(Send{To: m.rec.from, Message: r})
 }
 
-// catchUp fetches what another recruit holds beyond us. The promise stands:
+// catchUp fetches what another recruit, or the archive, holds beyond us. The promise stands:
 // nothing is confirmed to a primary by it.
 func (m *machine) catchUp(c CatchUp) {
 	if m.rec.epoch != c.Epoch || m.rec.stage != recDone || m.known && m.cluster.Named >= c.Epoch {
 		return
+	}
+	if c.ReplayFor != 0 && c.ReplayFor == m.rec.replayedFor {
+		return // the report may have been acted on, so the WAL must not grow again
 	}
 	id := m.begin(opFetch)
 	if id == 0 {
 		return
 	}
 	m.rec.stage = recFetch
+	if c.ReplayFor != 0 {
+		m.rec.replayedFor = c.ReplayFor
+		m.emit(ReplayArchive{ID: id, Chain: c.Chain})
+		return
+	}
 	m.emit(FetchWAL{ID: id, From: c.From, Until: c.Until})
 }

@@ -10,7 +10,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -160,6 +162,21 @@ func (a *archiveLink) seed(ctx context.Context, dir, tablespacePrefix string, ta
 		a.pages.check.CheckNext()
 	}
 	return from, err
+}
+
+func (a *archiveLink) planReplay(ctx context.Context, c change.Candidate) (change.Replay, catchup.ArchivedStream, error) {
+	plan, stream, err := a.backups.PlanReplay(ctx, c)
+	if stream == nil {
+		return plan, catchup.ArchivedStream{}, err
+	}
+	walk := func(ctx context.Context, from, to wal.LSN, visit func(wal.Segment, []byte) error) error {
+		err := stream.Walk(ctx, from, to, visit)
+		if errors.Is(err, archive.ErrEncrypted) {
+			return fmt.Errorf("%w, and %s has no key for it: set archive.age_identity_file in its node.yaml, and run `holdfast config reload` there", archive.ErrEncrypted, a.Self)
+		}
+		return err
+	}
+	return plan, catchup.ArchivedStream{SegmentSize: wal.LSN(stream.Identity.SegmentSize), Walk: walk}, nil
 }
 
 func (a *archiveLink) readWAL(ctx context.Context, h xlog.History, from, to wal.LSN, visit func(wal.Segment, []byte) error) error {

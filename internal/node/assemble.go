@@ -59,7 +59,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 		c.Repair = func(ctx context.Context, of cluster.NodeID, request io.Reader) (io.ReadCloser, error) {
 			return a.client.Stream(ctx, of, a.AddressOf(of), transport.PathRepair, request)
 		}
-		c.LogLine, c.ArchivedWAL = a.pages.observeLog, a.archive.readWAL
+		c.LogLine, c.ArchivedWAL, c.PlanReplay = a.pages.observeLog, a.archive.readWAL, a.archive.planReplay
 		c.LinkSet, c.Zeroed = a.openLinkSet, a.pages.recordZeroed
 		a.images = images.New(p, a.obs, ask)
 		c.Images = a.images

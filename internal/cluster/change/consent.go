@@ -16,12 +16,14 @@ type Consent struct {
 	Timeline  cluster.Timeline `json:"timeline"`
 	End       cluster.LSN      `json:"end"`
 	Answering []cluster.NodeID `json:"answering"` // the other members that were up and not blank
+	// Replay means that the archive is replayed first. Timeline and End may lie in that WAL.
+	Replay bool `json:"replay,omitempty"`
 }
 
 // ConsentFor returns what confirming s permits.
 func ConsentFor(s Survey) Consent {
 	c := Consent{Version: s.Last.Version, Survivor: cluster.Member{Node: s.Self, Incarnation: s.Postgres.Incarnation},
-		Timeline: TimelineOf(s.Postgres), End: s.Postgres.End}
+		Timeline: s.Kept().Timeline, End: s.Kept().End, Replay: s.offer().WorthTrying()}
 	for _, p := range s.Peers {
 		if p.Agent && !p.Blank {
 			c.Answering = append(c.Answering, p.Name)
@@ -46,11 +48,23 @@ func (c Consent) Check(s Survey) error {
 			return fmt.Errorf("%s has returned since the recovery was confirmed: %s", name, again)
 		}
 	}
-	lostWAL := now.End < c.End && !s.Mutation.Is(cluster.RecoveryIgnoresLostWAL)
-	if now.Version != c.Version || now.Survivor != c.Survivor || now.Timeline != c.Timeline || lostWAL {
+	keepsShown := now.Timeline == c.Timeline && (now.End >= c.End || s.Mutation.Is(cluster.RecoveryIgnoresLostWAL))
+	if !keepsShown && c.Replay {
+		keepsShown = c.precedesFork(s.Postgres.History)
+	}
+	switch {
+	case now.Version != c.Version || now.Survivor != c.Survivor || !keepsShown && !c.Replay:
 		return errors.New("the cluster has changed since the recovery was confirmed: " + again)
+	case !keepsShown:
+		return fmt.Errorf("the WAL would end at %s on timeline %d, before the position that was confirmed: %s", now.End.Text(), now.Timeline, again)
 	}
 	return nil
+}
+
+// precedesFork reports whether h leaves the confirmed timeline no earlier than at the confirmed position.
+func (c Consent) precedesFork(h []cluster.Branch) bool {
+	i := slices.IndexFunc(h, func(b cluster.Branch) bool { return b.Timeline == c.Timeline })
+	return i >= 0 && i+1 < len(h) && h[i+1].Fork >= c.End
 }
 
 // RecoveryStage is the progress of a recovery within one operating system process.

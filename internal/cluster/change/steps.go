@@ -23,9 +23,10 @@ const (
 	DiscardFormerLog Step = "discard-former-log"
 	SaveRecovery     Step = "save-recovery" // with the member list that a rollback restores
 	UnlinkCredential Step = "unlink-credential"
-	InspectWAL       Step = "inspect-wal"   // and derive the Recovered state from its end
-	CheckConsent     Step = "check-consent" // survey the cluster again; see Consent.Check
-	MoveLog          Step = "move-log"      // the Raft log becomes the former log
+	ReplayArchive    Step = "replay-archive" // a failure is no error: CheckConsent judges the result
+	InspectWAL       Step = "inspect-wal"    // and derive the Recovered state from its end
+	CheckConsent     Step = "check-consent"  // survey the cluster again; see Consent.Check
+	MoveLog          Step = "move-log"       // the Raft log becomes the former log
 	RevokeMembers    Step = "revoke-members"
 	WriteLog         Step = "write-log"       // a new voter runs, and commits the Recovered state
 	AwaitPromotion   Step = "await-promotion" // enter RecoveryPrepared
@@ -101,6 +102,9 @@ func ResumeRecovery(f RecoveryFacts) []Step {
 // revoked before the new voter runs, so that their log never meets the new one.
 func prepareRecovery(f RecoveryFacts) []Step {
 	steps := []Step{UnlinkCredential, StopPostgres, InspectWAL, CheckConsent, MoveLog, RevokeMembers, WriteLog, AwaitPromotion, Restart}
+	if f.Consent.Replay {
+		steps = slices.Insert(steps, slices.Index(steps, InspectWAL), ReplayArchive)
+	}
 	if commitsEarly(f.Saved.Last, f.Consent.Survivor) {
 		steps[slices.Index(steps, AwaitPromotion)] = FinishRecovery
 	}

@@ -18,6 +18,22 @@ type Survey struct {
 	Voter    uint64               // in its Raft files; 0: none
 	Peers    []Peer
 	Mutation cluster.Mutation
+
+	// Before the recovery has begun: what the survivor could take from the archive, and whether a person lets that fail.
+	Offer           cluster.ArchiveOffer
+	AllowUnreplayed bool
+}
+
+// Kept returns the position up to which a recovery keeps everything.
+func (s Survey) Kept() cluster.Point {
+	return s.offer().Kept(cluster.Point{Timeline: TimelineOf(s.Postgres), End: s.Postgres.End}, s.AllowUnreplayed)
+}
+
+func (s Survey) offer() cluster.ArchiveOffer {
+	if s.Mutation.Is(cluster.RecoverySkipsArchive) {
+		return cluster.ArchiveOffer{}
+	}
+	return s.Offer
 }
 
 // Peer is another member as a survivor sees it.
@@ -59,7 +75,7 @@ func CheckRecovery(s Survey) error {
 			return fmt.Errorf("%s has later WAL (%s on timeline %d): run `holdfast cluster recover` there", p.Name, pg.End.Text(), TimelineOf(pg))
 		}
 	}
-	return nil
+	return s.offer().Check(s.AllowUnreplayed)
 }
 
 // checkDead looks for evidence of life. A Postgres counts even if its agent is silent.

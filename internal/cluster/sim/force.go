@@ -12,6 +12,7 @@ import (
 type forcedFailover struct {
 	epoch     cluster.Epoch
 	announced cluster.Announcement
+	mustKeep  archived
 }
 
 // givesUp reports whether a position lies beyond what was announced as safe.
@@ -25,24 +26,38 @@ func (w *World) force(pause ms) {
 		if !x.alive || x.asleep() || !x.voter.leader {
 			continue
 		}
-		w.orders++
-		before := len(w.answers)
-		x.deliver(cluster.Command{ID: w.orders, Kind: cluster.FailoverAllowDataLoss})
-		for _, a := range w.answers[before:] {
-			if a.Announcement != nil {
-				w.logf("announced: %s", a.Text)
-				if w.rnd.chance(0.5) {
-					w.off(w.find(a.Announcement.Candidate), 5000) // what was announced holds all the same
-				}
-				if pause == 0 {
-					w.confirmForce(x, a.Announcement)
-				} else {
-					x.tell(pause, func() { w.confirmForce(x, a.Announcement) })
-				}
-				return
-			}
+		a := w.announce(x, false)
+		if a == nil && w.truth.archive.allowsUnreplayed {
+			a = w.announce(x, true)
+		}
+		if a == nil {
+			continue
+		}
+		if w.rnd.chance(0.5) {
+			w.off(w.find(a.Candidate), 5000) // what was announced holds all the same
+		}
+		if pause == 0 {
+			w.confirmForce(x, a)
+		} else {
+			x.tell(pause, func() { w.confirmForce(x, a) })
+		}
+		return
+	}
+}
+
+// announce returns what a forced failover would keep, or nil after a refusal.
+func (w *World) announce(leader *node, allowUnreplayed bool) *cluster.Announcement {
+	w.orders++
+	before := len(w.answers)
+	leader.deliver(cluster.Command{ID: w.orders, Kind: cluster.FailoverAllowDataLoss, Offers: w.archiveOffers(leader), AllowUnreplayed: allowUnreplayed})
+	for _, a := range w.answers[before:] {
+		if a.Announcement != nil {
+			w.logf("announced: %s", a.Text)
+			w.truth.mustKeep[a.Announcement] = w.truth.archive.mustKeep(allowUnreplayed)
+			return a.Announcement
 		}
 	}
+	return nil
 }
 
 // confirmForce accepts the loss that a announces.
@@ -56,14 +71,19 @@ func (w *World) confirmForce(at *node, a *cluster.Announcement) {
 // consentFor returns what a person has given up for the election of an epoch, if anything.
 // A refused confirmation gives up nothing. Of several, the lowest announcement counts.
 func (w *World) consentFor(epoch cluster.Epoch) (f forcedFailover, given bool) {
+	var kept []archived
 	for _, c := range w.truth.consents {
 		refused := slices.ContainsFunc(w.answers, func(a cluster.Answer) bool { return a.ID == c.ID && !a.OK })
 		if refused || w.electionAt(c.Confirm.Version) != epoch {
 			continue
 		}
 		if !given || !f.givesUp(c.Confirm.Timeline, int(c.Confirm.LSN)) {
-			f, given = forcedFailover{epoch, *c.Confirm}, true
+			f, given = forcedFailover{epoch: epoch, announced: *c.Confirm}, true
 		}
+		kept = append(kept, w.truth.mustKeep[c.Confirm])
+	}
+	if given {
+		f.mustKeep = slices.MinFunc(kept, func(a, b archived) int { return len(a) - len(b) })
 	}
 	return f, given
 }
@@ -87,6 +107,7 @@ func (w *World) forgive(now cluster.ClusterState) {
 		w.fail("%s is named by force in epoch %d, to which no consent applies", now.Primary.Node, now.Named)
 		return
 	}
+	w.checkArchiveReplayed(w.primary(), f.mustKeep)
 	w.truth.forced = append(w.truth.forced, f)
 	w.truth.acks = slices.DeleteFunc(w.truth.acks, func(a ack) bool { return w.givenUp(f, a) })
 }

@@ -56,6 +56,8 @@ func (n *node) doPG(e cluster.Effect) {
 		n.reclone(x)
 	case cluster.FetchWAL:
 		n.fetch(x)
+	case cluster.ReplayArchive:
+		n.replayArchive(x)
 	case cluster.Archive:
 		if p.running && p.primary {
 			s := &sender{name: x.Name, from: n.i, ssn: p.pmSSN}

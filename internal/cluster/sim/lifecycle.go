@@ -126,7 +126,7 @@ func (w *World) applyLifecycle(f Fault, n, at *node) bool {
 	case "return-blank", "return-stale":
 		w.returnChanged(f, n)
 	default:
-		return w.applyRollback(f, n)
+		return w.applyRollback(f, n) || w.applyArchive(f)
 	}
 	return true
 }

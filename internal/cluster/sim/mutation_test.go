@@ -49,6 +49,7 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.PrimaryIgnoresLinks:       66,
 	cluster.KeeperBehind:              678,
 	cluster.AdmitsBeforeCopy:          27,
+	cluster.ForceIgnoresUnreadArchive: 211,
 }
 
 // stories are where the mutations of the order of steps show.
@@ -75,6 +76,7 @@ var stories = map[cluster.Mutation]story{
 	cluster.RollbackConsentStays:     lateConfirmationStory,
 	cluster.RollbackUnmarked:         awayStory,
 	cluster.ElectsGivenUp:            forcedAfterRollbackStory,
+	cluster.ReplaysGivenUp:           archivedRollbackStory,
 }
 
 // TestMutations proves that the simulator would notice each known mistake: every
@@ -95,6 +97,7 @@ func TestMutationSample(t *testing.T) {
 		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
 		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
+		"archive":   {cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
 		"rollback":  {cluster.GivesUpUnarchived, cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy, cluster.RollbackConsentStays, cluster.RollbackUnmarked, cluster.ElectsGivenUp},
@@ -139,6 +142,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = generateForce
 	case cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy:
 		generate = generateRollback
+	case cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp:
+		generate = generateArchive
 	case cluster.WaitsForWiped:
 		generate = generateLostDisks
 	}

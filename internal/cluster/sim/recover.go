@@ -17,6 +17,7 @@ type recoveryFile struct {
 	history     *raft // before the recovery
 	confirmedAt ms
 	shown       []rec // the survivor's WAL up to the LSN that the person was shown
+	mustKeep    archived
 }
 
 // formerLog is the Raft log that a recovery has moved away.
@@ -93,6 +94,8 @@ func (n *node) requestRecovery(tries int) {
 	}
 	shown := slices.Clone(n.pg.wal[:n.pg.durable])
 	n.survey(n.roster, last, n.look(), func(s change.Survey, _ *node) {
+		s.Offer = n.archiveOffer(change.Candidate{Postgres: s.Postgres, Chain: last.Chain, Survivor: true})
+		s.AllowUnreplayed = s.Offer.Problem != "" && n.w.truth.archive.allowsUnreplayed
 		err := change.CheckRecovery(s)
 		switch {
 		case n.recovery != nil || n.consent.given:
@@ -103,7 +106,11 @@ func (n *node) requestRecovery(tries int) {
 		default:
 			n.w.logf("%s: recovery confirmed", n.id)
 			n.consent = consent{Consent: change.ConsentFor(s), stage: change.RecoveryConfirmed, given: true}
-			run := &recoveryRun{node: n, saved: &recoveryFile{change.SavedRecovery{Last: last, Members: n.roster}, n.history, n.w.now, shown}}
+			if kept := s.Kept(); kept == s.Offer.To {
+				shown = n.w.truth.archive.timelines[kept.Timeline][:kept.End]
+			}
+			mustKeep := n.w.truth.archive.mustKeep(s.AllowUnreplayed)
+			run := &recoveryRun{node: n, saved: &recoveryFile{change.SavedRecovery{Last: last, Members: n.roster}, n.history, n.w.now, shown, mustKeep}}
 			n.execute(change.ConfirmRecovery(), run.do, nil)
 		}
 	})
@@ -142,6 +149,9 @@ func (r *recoveryRun) do(step change.Step, next func()) {
 		n.pg.cred, n.credD = 0, 0
 	case change.StopPostgres:
 		n.halt()
+	case change.ReplayArchive:
+		n.appendArchived(change.Candidate{Postgres: n.look(), Chain: r.saved.Last.Chain, Survivor: true}, func() bool { return true }, func(error) { next() })
+		return
 	case change.InspectWAL:
 		r.inspectWAL(next)
 		return
@@ -251,6 +261,9 @@ func (n *node) finishRecovery(serving *node) {
 	}
 	if n.history == n.recovery.history || !reflect.DeepEqual(n.roster, n.history.committed[0].reg.Membership) {
 		w.fail("%s makes a recovery final without its Raft log and member list", n.id)
+	}
+	if n.roster.After(w.state().Membership) {
+		w.checkArchiveReplayed(n, n.recovery.mustKeep)
 	}
 	n.recovery, n.consent, n.reader, n.whole = nil, consent{}, false, nil
 	if n.roster.After(w.state().Membership) {

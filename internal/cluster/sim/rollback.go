@@ -261,6 +261,7 @@ func (n *node) finishArchive(since uint64) {
 	}
 	wal := slices.Clone(n.pg.wal[:n.pg.durable])
 	n.w.truth.archived = append(n.w.truth.archived, wal)
+	n.w.truth.archive.store(wal)
 	if n.interrupted() {
 		n.w.Cover.Interrupted[change.FinishArchive]++
 		return

@@ -68,6 +68,9 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 16 {
 		return generateRollback(seed)
 	}
+	if seed%42 == 40 {
+		return generateArchive(seed)
+	}
 	if isFirewall(seed) {
 		return generateFirewall(seed)
 	}

@@ -16,12 +16,14 @@ type truth struct {
 	rest    map[proposal][]cluster.Report // what a naming rests on
 
 	consents []cluster.Command // the confirmations of forced failovers
+	mustKeep map[*cluster.Announcement]archived
 	forced   []forcedFailover
 
 	confirmed [8]cluster.Sighting // see checkConfirmed
 	promised  [8]cluster.Epoch    // when the agent started
 
 	rollbackTruth
+	archive archive
 
 	cloned   [8]bool // the node has completed a clone
 	rivalFor [8]int  // see checkOneWritable
@@ -79,6 +81,7 @@ func (w *World) acked(n *node, lsn int, uid uint64) {
 		return
 	}
 	w.truth.acks = append(w.truth.acks, a)
+	n.ship(lsn)
 	w.Cover.Acked++
 	if w.calm {
 		w.truth.first++

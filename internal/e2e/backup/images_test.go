@@ -249,7 +249,11 @@ func TestRecoveryFromAnOldImage(t *testing.T) {
 	c.kill(c.Nodes...)
 	n.Revert(image)
 	c.boot(n)
-	c.wantText(n.Run("cluster", "recover", "--yes").String(), "exit code 0", "has later commits")
+	away := c.archive + ".unmounted"
+	c.must(os.Rename(c.archive, away))
+	c.wantText(n.Run("cluster", "recover", "--yes").String(), "exit code 4", allowUnreplayed)
+	c.wantText(n.Run("cluster", "recover", "--yes", allowUnreplayed).String(), "exit code 0", "commits that are not replayed")
+	c.must(os.Rename(away, c.archive))
 	c.mark("x")
 	c.wantWorkingBackups("ax")
 	c.wantText(n.MustRun("status"), "commits-lost", "--timeline "+lost)

@@ -13,6 +13,7 @@ type excuse string
 
 const (
 	lostWrites         excuse = "writes lost in a revert of all hosts"
+	unarchivedWrites   excuse = "writes that the archive lacked at a forced failover"
 	givenUpWrites      excuse = "writes given up by a rollback"
 	laterTarget        excuse = "checkpoint between a tablespace and a rollback's target"
 	staleVerdict       excuse = "green verdict that was stale"

@@ -30,7 +30,7 @@ var tours = map[string]string{
 		incremental-backup verify branch prune:restore`,
 	"members":   "join:failover leave replace-host/standby import tablespace major-upgrade:restore",
 	"rollbacks": "rollback:restore rollback/3:failover rollback/4+power-cut:restore rollback/13+power-cut/standby/3",
-	"stops":     "fence/lasting fence-standbys cluster-stop/lasting",
+	"stops":     "fence/lasting fence-standbys forced-failover/2:restore cluster-stop/lasting",
 	"crashes": `start/pg18 power-cut/5:restore power-cut-two power-cut-all:restore freeze/5 agent-freeze/5 agent-kill postgres-kill partition/15
 		disk-hang/6 lose-disk:failover`,
 	"mistakes": "kill-sessions promote-standby primary-limit:failover",

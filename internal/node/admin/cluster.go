@@ -166,19 +166,19 @@ func (c Client) StartCluster(ctx context.Context) (api.Status, error) {
 }
 
 // Recover makes this node the only member and waits until it is promoted. confirm gets what may be lost.
-func (c Client) Recover(ctx context.Context, confirm func(warning string) error) (api.Status, error) {
+func (c Client) Recover(ctx context.Context, allowUnreplayed bool, confirm func(warning string) error) (api.Status, error) {
 	before, err := c.Status(ctx)
 	if err != nil {
 		return before, err
 	}
-	check, err := c.step(ctx, api.ClusterRequest{Step: api.StepCheckRecover})
+	check, err := c.step(ctx, api.ClusterRequest{Step: api.StepCheckRecover, AllowUnreplayed: allowUnreplayed})
 	if err == nil && check.Text != "" {
 		err = confirm(check.Text)
 	}
 	if err != nil {
 		return before, err
 	}
-	if _, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent}); err != nil {
+	if _, err = c.step(ctx, api.ClusterRequest{Step: api.StepRecover, Consent: check.Consent, AllowUnreplayed: allowUnreplayed}); err != nil {
 		if _, refused := errors.AsType[*RefusedError](err); !refused { // the agent may have got the request
 			err = &UnfinishedRecoveryError{err}
 		}
@@ -188,7 +188,8 @@ func (c Client) Recover(ctx context.Context, confirm func(warning string) error)
 	defer cancel(nil)
 	silence := time.AfterFunc(agentGoneAfter, func() { cancel(errAgentGone) })
 	defer silence.Stop()
-	s, err := c.awaitStatus(ctx, stepTimeout, "the promotion", func(s api.Status) bool {
+	replays := check.Consent != nil && check.Consent.Replay
+	s, err := c.awaitPromotion(ctx, before, replays, func(s api.Status) bool {
 		silence.Reset(agentGoneAfter)
 		recovered := len(s.Members) == 1 || s.Primary == s.Asked && s.Epoch > before.Epoch // waiting members join at once
 		return !s.Recovering && (s.RecoveryAbandoned != "" || recovered && (s.Open || s.Mode == config.ModeRequired && s.Phase == cluster.PhaseConfirming))
@@ -202,6 +203,28 @@ func (c Client) Recover(ctx context.Context, confirm func(warning string) error)
 		err = &RefusedError{"the recovery was rolled back: " + s.RecoveryAbandoned}
 	}
 	return s, err
+}
+
+// awaitPromotion is awaitStatus for a recovery, and waits on while WAL is fetched or replayed. A
+// survivor knows no cluster state while it fetches, and gives up by itself if the archive stalls.
+func (c Client) awaitPromotion(ctx context.Context, last api.Status, replays bool, done func(api.Status) bool) (api.Status, error) {
+	for {
+		s, err := c.awaitStatus(ctx, stepTimeout, "the promotion", done)
+		fetches := replays && s.Recovering && !s.Known
+		if err == nil || ctx.Err() != nil || !fetches && !WALAdvanced(last, s) {
+			return s, err
+		}
+		last = s
+	}
+}
+
+// WALAdvanced reports whether a member that answers has received or replayed WAL since before.
+func WALAdvanced(before, now api.Status) bool {
+	return anyMember(now, func(m api.Member) bool {
+		return m.LSN != "" && !anyMember(before, func(was api.Member) bool {
+			return was.Node == m.Node && was.LSN == m.LSN && was.Replayed == m.Replayed
+		})
+	})
 }
 
 // agentGoneAfter is longer than the agent's own restarts during a recovery.

@@ -59,6 +59,8 @@ type ClusterRequest struct {
 	Node cluster.NodeID `json:"node,omitempty"` // the member that leaves
 
 	Consent *change.Consent `json:"consent,omitempty"` // for StepRecover: what was confirmed
+	// AllowUnreplayed lets a recovery go on without commits that the archive may have.
+	AllowUnreplayed bool `json:"allow_unreplayed,omitempty"`
 
 	// For StepSet. Absent values stay as they are.
 	Mode      *cluster.Mode `json:"mode,omitempty"`
@@ -80,6 +82,7 @@ const (
 	OpReport         MemberOp = "report" // once Settings.Revision is applied
 	OpTrySettings    MemberOp = "try-settings"
 	OpCheckRestart   MemberOp = "check-restart"
+	OpArchiveOffer   MemberOp = "archive-offer"
 	OpCheckpoint     MemberOp = "checkpoint"
 	OpRestartStandby MemberOp = "restart-standby"
 	OpUnlogged       MemberOp = "unlogged-tables"
@@ -113,6 +116,8 @@ type MemberReply struct {
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
 
 	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
+
+	Offer cluster.ArchiveOffer `json:"offer,omitzero"` // found by OpArchiveOffer
 
 	reconfig.SettingsReport
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 )
@@ -114,9 +113,10 @@ func divergedText(url string, d *archive.Divergence) string {
 		d.Reach(), url, newArchiveAdvice)
 }
 
-// surveyWithin bounds SurveyArchive, and surveyFor is how long a silent archive is not asked again.
+// surveyWithin bounds SurveyArchive and listWithin its listing. surveyFor is how long a silent archive is not asked again.
 const (
 	surveyWithin = 25 * time.Second
+	listWithin   = 20 * time.Second
 	surveyFor    = 30 * time.Second
 )
 
@@ -127,7 +127,7 @@ type silentArchive struct {
 	at       time.Time
 }
 
-// SurveyArchive finds out for a recovery where the archive ends, and whether it has a writer.
+// SurveyArchive finds out for a recovery which timelines the archive has, and whether it has a writer.
 func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 	c, t := s.current()
 	if out.URL = clusterURL(c.URL, s.Cluster); out.URL == "" {
@@ -135,7 +135,9 @@ func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyWithin)
 	defer cancel()
-	a, x, err := s.listWAL(ctx, c.Archive)
+	listing, cancelListing := context.WithTimeout(ctx, listWithin)
+	defer cancelListing()
+	a, x, err := s.listWAL(listing, c.Archive)
 	if errors.Is(err, archive.ErrNoArchive) || err == nil && x.Identity.Owner != "" && x.Identity.Owner != s.Owner {
 		return out
 	} else if err != nil {
@@ -143,7 +145,7 @@ func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 		return out
 	}
 	tip := x.Tip()
-	out.Timeline, out.Highest, out.End, out.Until = tip.Timeline, x.HighestTimeline(), cluster.LSN(tip.End), tip.Reach()
+	out.Highest = x.HighestTimeline()
 	last := s.silent.Load()
 	if tip.End == 0 || t != nil && t.shipping().Admitted || last != nil && last.settings == c && last.tip == tip && time.Since(last.at) < surveyFor {
 		return out

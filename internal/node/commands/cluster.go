@@ -25,9 +25,9 @@ func (a *Admin) ServeCluster(ctx context.Context, q api.ClusterRequest) api.Repl
 	var err error
 	switch q.Step {
 	case api.StepCheckRecover:
-		text, survey, err = a.parts.Recovery.Check(ctx)
+		text, survey, err = a.parts.Recovery.Check(ctx, q.AllowUnreplayed)
 	case api.StepRecover:
-		err = a.parts.Recovery.Begin(ctx, q.Consent)
+		err = a.parts.Recovery.Begin(ctx, q.Consent, q.AllowUnreplayed)
 	default:
 		text, err = a.clusterStep(ctx, q)
 	}

@@ -69,6 +69,9 @@ func (a *Admin) Deliver(x cluster.Answer) { a.pending.answer(x) }
 // Run carries out c here or forwards it to the member that can, and waits for the answer.
 func (a *Admin) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	if !c.Forwarded {
+		if c.Kind == cluster.FailoverAllowDataLoss && c.Confirm == nil {
+			c.Offers = a.archiveOffers(ctx, c)
+		}
 		if to := a.executorOf(ctx, c); to != "" && to != a.proc.Self {
 			return a.forward(ctx, to, c)
 		}
@@ -118,12 +121,16 @@ func (a *Admin) askCore(ctx context.Context, c cluster.Command) (api.Reply, erro
 	c.ID = a.pending.add(a.proc.ID, got)
 	defer a.pending.remove(c.ID)
 	a.proc.Tell(c)
+	var timeout <-chan time.Time
+	if !c.ReplaysArchive() { // a refusal may come after a long replay, and the client watches the progress
+		timeout = time.After(AnswerTimeout)
+	}
 	select {
 	case x := <-got:
 		return api.Reply{OK: x.OK, Unknown: x.Unknown, Text: x.Text, Announcement: x.Announcement}, nil
 	case <-ctx.Done():
 		return api.Reply{}, context.Cause(ctx)
-	case <-time.After(AnswerTimeout):
+	case <-timeout:
 		return api.Reply{Unknown: true, Text: a.noAnswer()}, nil
 	}
 }

@@ -66,6 +66,8 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 		r.Acknowledged, err = a.acknowledge(q.Alarm)
 	case api.OpDrainForStop:
 		err = a.drainForStop(ctx)
+	case api.OpArchiveOffer:
+		r.Offer = a.ownArchiveOffer(ctx)
 	case api.OpCheckpoint:
 		err = a.inst.Checkpoint(ctx)
 	case api.OpRestartStandby:

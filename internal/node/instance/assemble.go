@@ -59,6 +59,7 @@ func assemble(cfg Config, user pgenv.User) *Instance {
 	i.throttle = syncrep.NewThrottle(en, i.config, i.observed, i.postmaster, i.sessions)
 	i.slots = replslot.New(en, i.config, i.postmaster, i.sessions)
 	i.catchUp = catchup.New(en, i.observed, i.walFiles, i.peers, i.upstream, i.postmaster, i.walCache, cfg.ArchivedWAL)
+	i.replayer = &catchup.Replayer{Env: en, Cache: i.walCache, List: cfg.PlanReplay}
 	i.follower = standby.NewFollower(en, i.config, i.observed, i.walFiles, i.peers, i.upstream, i.data, i.postmaster, i.sessions,
 		i.access, i.walCache, i.lifecycle, i.catchUp)
 	i.promoter = standby.NewPromoter(en, i.data, i.serverLog, i.walFiles, i.postmaster, i.sessions, i.walCache, i.lifecycle)

@@ -70,6 +70,8 @@ type Config struct {
 	Seed rebuild.SeedFunc `json:"-"`
 	// ArchivedWAL provides WAL that the primary has removed. It may be nil.
 	ArchivedWAL catchup.ArchivedWALFunc `json:"-"`
+	// PlanReplay lists the archive for a forced failover or a recovery. It may be nil.
+	PlanReplay catchup.PlanReplayFunc `json:"-"`
 	// LogLine receives each new line of the server log, and must not block. It may be nil.
 	LogLine func(string) `json:"-"`
 	// Zeroed is told of a zeroed block that keeps the agent from logging in. It may be nil.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
@@ -51,7 +52,7 @@ func (i *Instance) Begin(e cluster.Effect, tell func(cluster.Event)) bool {
 	case cluster.Archive: // the backup package follows the agent's state instead
 		return true
 	case cluster.UnlinkCredential, cluster.StopReceivers, cluster.InspectWAL, cluster.Promote, cluster.Follow,
-		cluster.Rewind, cluster.Reclone, cluster.FetchWAL:
+		cluster.Rewind, cluster.Reclone, cluster.FetchWAL, cluster.ReplayArchive:
 		t = i.standbyTask(e)
 	default:
 		return false
@@ -83,6 +84,8 @@ func (i *Instance) standbyTask(e cluster.Effect) worker.Task {
 		return i.reclone(x)
 	case cluster.FetchWAL:
 		return i.fetchWAL(x)
+	case cluster.ReplayArchive:
+		return i.replayArchive(x)
 	}
 	return worker.Task{}
 }
@@ -211,6 +214,22 @@ func (i *Instance) fetchWAL(x cluster.FetchWAL) worker.Task {
 		}
 		i.env.PollNow()
 		return i.monitor.InspectWAL(ctx) // a poll may give up on its scan and report the old end
+	}}
+}
+
+// replayArchive appends the archived WAL that continues the local WAL. The caller inspects the result.
+func (i *Instance) replayArchive(x cluster.ReplayArchive) worker.Task {
+	p := i.follower.Fence.Token(i.env.Lifetime)
+	return worker.Task{ID: x.ID, Long: true, Rest: func(ctx context.Context) cluster.Done {
+		local := i.monitor.InspectWAL(ctx)
+		if !local.OK {
+			return local
+		}
+		c := change.Candidate{Postgres: *local.Postgres, Chain: x.Chain, Survivor: x.Survivor}
+		if err := i.follower.ReplayArchive(ctx, p, i.replayer, c); err != nil {
+			return cluster.Done{Why: err.Error()}
+		}
+		return cluster.Done{OK: true}
 	}}
 }
 

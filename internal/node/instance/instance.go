@@ -70,6 +70,7 @@ type Instance struct {
 	slots      *replslot.Manager
 	lifecycle  *lifecycle.Lifecycle
 	catchUp    *catchup.Manager
+	replayer   *catchup.Replayer
 	follower   *standby.Follower
 	promoter   *standby.Promoter
 	rebuilder  *rebuild.Rebuilder

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
@@ -111,6 +112,10 @@ func (i *Instance) Foresee()                            { i.walCache.VerifyAhead
 func (i *Instance) SavedWAL() (dir string, bytes int64) { return i.walFiles.SavedWAL() }
 func (i *Instance) HasArchiveCommand() bool             { return i.config.HasArchiveCommand() }
 func (i *Instance) QueueForArchiver(name string) error  { return i.walFiles.QueueForArchiver(name) }
+func (i *Instance) ArchiveOffer(ctx context.Context, c change.Candidate) cluster.ArchiveOffer {
+	r := i.replayer.Plan(ctx, c)
+	return cluster.ArchiveOffer{Member: cluster.Member{Node: i.cfg.Self, Incarnation: c.Postgres.Incarnation}, To: r.To, Problem: r.Problem}
+}
 
 // Rebuilds.
 

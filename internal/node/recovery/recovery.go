@@ -42,6 +42,7 @@ type Recoverer struct {
 	promise   cluster.Epoch        // at the start
 	saved     File                 // set by Begin or plan
 	recovered cluster.ClusterState // set by change.InspectWAL
+	replayErr error                // set by change.ReplayArchive
 }
 
 // New returns a Recoverer, and marks p as recovering if a recovery is not final. inst and
@@ -91,7 +92,7 @@ func (rec *Recoverer) formerVoterDir() string { return rec.proc.VoterDir() + ".b
 
 // Check says what a recovery from this node may lose. The text is empty if the cluster has
 // been recovered here, or is being recovered.
-func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Survey, err error) {
+func (rec *Recoverer) Check(ctx context.Context, allowUnreplayed bool) (warning string, s change.Survey, err error) {
 	if rec.proc.Recovering() {
 		return "", s, nil
 	}
@@ -102,6 +103,7 @@ func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Surve
 	for deadline := time.Now().Add(store.UpdateTimeout); ; {
 		m := rec.proc.Roster.Current()
 		s = rec.survey(ctx, m, nil)
+		s.AllowUnreplayed = allowUnreplayed
 		err := change.CheckRecovery(s)
 		if err == nil {
 			return rec.checkArchive(ctx, s)
@@ -118,8 +120,8 @@ func (rec *Recoverer) Check(ctx context.Context) (warning string, s change.Surve
 }
 
 // Begin starts a recovery. shown is what the operator confirmed; older clients send none.
-func (rec *Recoverer) Begin(ctx context.Context, shown *change.Consent) error {
-	warning, s, err := rec.Check(ctx)
+func (rec *Recoverer) Begin(ctx context.Context, shown *change.Consent, allowUnreplayed bool) error {
+	warning, s, err := rec.Check(ctx, allowUnreplayed)
 	if err != nil || warning == "" {
 		return err
 	}
@@ -169,15 +171,15 @@ func (rec *Recoverer) warning(ctx context.Context, s change.Survey) string {
 	for _, p := range s.Peers {
 		others = append(others, string(p.Name))
 	}
-	when, pg := "", s.Postgres
-	if at := rec.inst.LastReplayedCommit(ctx); !at.IsZero() {
+	when, pg, kept := "", s.Postgres, s.Kept()
+	if at := rec.inst.LastReplayedCommit(ctx); !at.IsZero() && kept.End == pg.End {
 		when = " (last replayed commit: " + at.UTC().Format(time.RFC3339) + ")"
 	}
 	return fmt.Sprintf("%s will become the primary and only member of cluster %s.\n%s\n"+
-		"Everything written after %s on timeline %d%s will be lost.\n"+
+		"Everything written after %s on timeline %d%s will be lost.%s\n"+
 		"These members will be removed: %s. Make sure that they are off: if they are only cut off from %[1]s, they may still accept writes.",
 		rec.proc.Self, rec.proc.Config.Cluster, change.Exposure(s.Last, cluster.Member{Node: rec.proc.Self, Incarnation: pg.Incarnation}),
-		pg.End.Text(), change.TimelineOf(pg), when, cmp.Or(strings.Join(others, ", "), "none"))
+		kept.End.Text(), kept.Timeline, when, s.Offer.Describe(s.AllowUnreplayed), cmp.Or(strings.Join(others, ", "), "none"))
 }
 
 // Resume runs at every start of the agent. It returns process.ErrRestart after it has prepared or rolled
@@ -266,10 +268,17 @@ func (rec *Recoverer) do(ctx context.Context, step change.Step) error {
 		return rec.runEffect(ctx, cluster.UnlinkCredential{ID: 1}, nil)
 	case change.StopPostgres:
 		return rec.runEffect(ctx, cluster.StopPostgres{ID: 2}, nil)
+	case change.ReplayArchive:
+		rec.replayArchive(ctx)
+		return ctx.Err()
 	case change.InspectWAL:
 		return rec.inspectWAL(ctx)
 	case change.CheckConsent:
-		return cmp.Or(p.consent.Check(rec.survey(ctx, rec.saved.Roster, &p.postgres)), ctx.Err())
+		err := p.consent.Check(rec.survey(ctx, rec.saved.Roster, &p.postgres))
+		if err != nil && rec.replayErr != nil {
+			return fmt.Errorf("%w; %w", rec.replayErr, err)
+		}
+		return cmp.Or(err, ctx.Err())
 	case change.MoveLog:
 		return flushed(os.Rename(rec.proc.VoterDir(), rec.formerVoterDir()))
 	case change.RevokeMembers:
@@ -319,6 +328,24 @@ func (rec *Recoverer) runEffect(ctx context.Context, e cluster.Effect, result *c
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+}
+
+// replayArchive appends the archived WAL. It can take long, so the status names it.
+func (rec *Recoverer) replayArchive(ctx context.Context) {
+	rec.obs.SetStartup("fetching missing WAL from the archive, to recover the cluster from " + rec.proc.Config.Node)
+	defer rec.obs.SetStartup("recovering the cluster from " + rec.proc.Config.Node)
+	rec.replayErr = rec.runEffect(ctx, cluster.ReplayArchive{ID: 4, Chain: rec.knownChain(rec.saved.State), Survivor: true}, nil)
+	if rec.replayErr != nil {
+		rec.proc.Log.Warn("cannot replay all of the archive", "error", rec.replayErr)
+	}
+}
+
+// knownChain returns the history of last, unless that is from the other side of a major upgrade.
+func (rec *Recoverer) knownChain(last cluster.ClusterState) []cluster.Branch {
+	if last.Release != rec.proc.Release.Release {
+		return nil
+	}
+	return last.Chain
 }
 
 // inspectWAL finds the end of the WAL, and derives the cluster state that elects this node there.

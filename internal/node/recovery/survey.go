@@ -6,7 +6,6 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -52,12 +51,24 @@ func (rec *Recoverer) survey(ctx context.Context, members cluster.Membership, st
 // checkArchive completes a check that the members have passed. The recovered primary asks the
 // archive again before it writes there.
 func (rec *Recoverer) checkArchive(ctx context.Context, s change.Survey) (warning string, _ change.Survey, _ error) {
+	var offered sync.WaitGroup
+	if rec.backups.Status().URL != "" {
+		c := change.Candidate{Postgres: s.Postgres, Chain: rec.knownChain(s.Last), Survivor: true}
+		offered.Go(func() { s.Offer = rec.inst.ArchiveOffer(ctx, c) })
+	}
 	found := rec.backups.SurveyArchive(ctx)
+	offered.Wait()
 	if err := change.CheckArchive(found); err != nil {
 		return "", s, process.Refusal(err)
 	}
+	if found.Error != "" && s.Offer.Problem == "" {
+		s.Offer.Problem = "cannot tell whether a primary is writing there: " + found.Error
+	}
+	if err := change.CheckRecovery(s); err != nil {
+		return "", s, process.Refusal(err)
+	}
 	s.Last.LastTimeline = max(s.Last.LastTimeline, found.Highest)
-	return strings.TrimSpace(rec.warning(ctx, s) + "\n" + change.ArchiveExposure(found, s.Postgres)), s, nil
+	return rec.warning(ctx, s), s, nil
 }
 
 func (rec *Recoverer) surveyPeer(ctx context.Context, h cluster.Host, ours cluster.Membership) change.Peer {

@@ -171,7 +171,7 @@ func (r *reader) record(at, prev cluster.LSN) (record, error) {
 		case err != nil:
 			return record{}, r.failure(err)
 		case a.read == 0:
-			end := a.record(pos+LSN(n), r.magic).next(LSN(r.size))
+			end := a.record(pos+LSN(n), r.magic).Next(LSN(r.size))
 			return record{cluster.LSN(a.start), cluster.LSN(end), cluster.LSN(a.prevLink())}, nil
 		}
 		base += PageSize

@@ -46,8 +46,8 @@ func (r Record) Body() []byte { return r.raw[headerSize:] }
 // IsSwitch reports whether the record ends its segment early.
 func (r Record) IsSwitch() bool { return r.Manager() == rmXLOG && r.Kind() == xlogSwitch }
 
-// next returns where the following record begins. A switch record skips the rest of its segment.
-func (r Record) next(segmentSize LSN) LSN {
+// Next returns where the following record begins. A switch record skips the rest of its segment.
+func (r Record) Next(segmentSize LSN) LSN {
 	if r.IsSwitch() {
 		return (r.End + segmentSize - 1).Floor(segmentSize)
 	}

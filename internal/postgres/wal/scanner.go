@@ -86,7 +86,7 @@ func (s *Scanner) consume(data []byte, visit func(Record)) (int, error) {
 	n, err := s.records.add(s.pos, data)
 	if err == nil && s.records.read == 0 {
 		r := s.records.record(s.pos+LSN(n), s.magic)
-		s.skipTo = r.next(s.segmentSize)
+		s.skipTo = r.Next(s.segmentSize)
 		visit(r)
 	}
 	return n, err

@@ -6,7 +6,7 @@ var dataGuards = []guard{
 	{"recovery", in("e2e/lifecycle", "NoRecoveryBesideALivePrimary OldRecoveryIsRolledBack")},
 	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups")...)},
 	{"rollback", in("e2e/backup", "RollbackAndUndo")},
-	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive")},
+	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive ForcedFailoverReplaysTheArchive")},
 	{"repair in place", append(in("node/instance/rebuild", "Repair"), in("archive", "IncrementalBackups/delta")...)},
 	{"import under load", in("e2e/importdb", "Import ApplicationSeesNoChange")},
 	{"major upgrade", in("e2e/upgrade", "UpgradeThenFailOverAndRestore PrimaryLost/installing")},
@@ -58,6 +58,7 @@ var parts = map[string]part{
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
+		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp UnreplayedArchiveNeedsConsent")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
