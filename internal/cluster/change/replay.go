@@ -40,7 +40,7 @@ type Replay struct {
 }
 
 // restoreInstead is the way to commits that no replay brings.
-const restoreInstead = "`holdfast backup list` shows what a restore would have"
+const restoreInstead = "a new cluster from the archive may keep them, see docs/cluster/disaster-recovery.md"
 
 // PlanReplay returns the archived WAL that continues the candidate's along the cluster's history.
 // It never goes past a fork, because a rollback or a forced failover has given that WAL up. It never

@@ -49,7 +49,7 @@ var likely = map[cluster.Mutation]uint64{
 	cluster.PrimaryIgnoresLinks:       66,
 	cluster.KeeperBehind:              678,
 	cluster.AdmitsBeforeCopy:          27,
-	cluster.ForceIgnoresUnreadArchive: 211,
+	cluster.ForceIgnoresUnreadArchive: 159,
 }
 
 // stories are where the mutations of the order of steps show.

@@ -68,7 +68,7 @@ func Generate(seed uint64) Schedule {
 	if seed%21 == 16 {
 		return generateRollback(seed)
 	}
-	if seed%42 == 40 {
+	if seed%42 == 0 {
 		return generateArchive(seed)
 	}
 	if isFirewall(seed) {

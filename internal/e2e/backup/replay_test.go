@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -233,6 +234,23 @@ func TestReplaySkipsWhatARollbackGaveUp(t *testing.T) {
 	c.promote(recovery, 50)
 }
 
+// The survivor was the primary, and crashed without WAL of its own.
+func TestFormerPrimaryReplaysItsSuccessor(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newLonely(t, clustertest.Options{})
+	c.boot(c.rebooted)
+	c.AwaitHealthy()
+	c.commit(10)
+	former, others := c.Primary(), c.Standbys()
+	former.SignalAgent(syscall.SIGSTOP) // it writes no more probes
+	former.Exec("postgres", "SELECT pg_logical_emit_message(true, 'test', '')")
+	former.Kill()
+	c.commit(40)
+	c.rebooted = former
+	c.losePrimary(slices.DeleteFunc(others, func(n *clustertest.Node) bool { return n == c.Primary() })...)
+	c.promote(recovery, 50)
+}
+
 func TestUnreplayedArchiveNeedsConsent(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Run("the bucket does not answer", func(t *testing.T) {
@@ -249,8 +267,8 @@ func TestUnreplayedArchiveNeedsConsent(t *testing.T) {
 		c.wantRefusal(forcedFailover, "list s3://")
 		c.kill(c.fenced)
 		c.Eventually("the loss of the majority", func() error {
-			if s, err := c.rebooted.Status(); err != nil || s.Known {
-				return fmt.Errorf("known: %t, %v", s.Known, err)
+			if s, err := c.rebooted.Status(); err != nil || s.Majority() {
+				return fmt.Errorf("status %+v: %v", s, err)
 			}
 			return nil
 		})
@@ -272,6 +290,18 @@ func TestUnreplayedArchiveNeedsConsent(t *testing.T) {
 		c.add("archive", "age_identity_file: "+keyFile)
 		c.rebooted.MustRun("config", "reload")
 		c.promote(forcedFailover, 50)
+	})
+	t.Run("the last segment is corrupt", func(t *testing.T) {
+		c := newLonely(t, clustertest.Options{})
+		c.fence()
+		c.commit(50)
+		c.fillSegments(3)
+		c.losePrimary()
+		tails, err := filepath.Glob(filepath.Join(c.archive, clustertest.Name, "holdfast", "tail", "*"))
+		c.must(err)
+		c.must(os.WriteFile(tails[len(tails)-1], []byte("not gzip"), 0o600))
+		c.wantRefusal(forcedFailover, "is corrupt")
+		c.promote(forcedFailover, 50, allowUnreplayed)
 	})
 	t.Run("a gap and a corrupt segment", func(t *testing.T) {
 		c := newLonely(t, clustertest.Options{})

@@ -175,11 +175,15 @@ func (rec *Recoverer) warning(ctx context.Context, s change.Survey) string {
 	if at := rec.inst.LastReplayedCommit(ctx); !at.IsZero() && kept.End == pg.End {
 		when = " (last replayed commit: " + at.UTC().Format(time.RFC3339) + ")"
 	}
+	verb := "will"
+	if s.AllowUnreplayed && s.Offer.WorthTrying() {
+		verb = "may"
+	}
 	return fmt.Sprintf("%s will become the primary and only member of cluster %s.\n%s\n"+
-		"Everything written after %s on timeline %d%s will be lost.%s\n"+
+		"Everything written after %s on timeline %d%s %s be lost.%s\n"+
 		"These members will be removed: %s. Make sure that they are off: if they are only cut off from %[1]s, they may still accept writes.",
 		rec.proc.Self, rec.proc.Config.Cluster, change.Exposure(s.Last, cluster.Member{Node: rec.proc.Self, Incarnation: pg.Incarnation}),
-		kept.End.Text(), kept.Timeline, when, s.Offer.Describe(s.AllowUnreplayed), cmp.Or(strings.Join(others, ", "), "none"))
+		kept.End.Text(), kept.Timeline, when, verb, s.Offer.Describe(s.AllowUnreplayed), cmp.Or(strings.Join(others, ", "), "none"))
 }
 
 // Resume runs at every start of the agent. It returns process.ErrRestart after it has prepared or rolled

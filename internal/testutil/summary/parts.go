@@ -58,7 +58,7 @@ var parts = map[string]part{
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
-		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp UnreplayedArchiveNeedsConsent")},
+		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
@@ -78,7 +78,7 @@ var parts = map[string]part{
 		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 	}},
 
 	"sqlite": {parallel: 3, guards: []guard{

@@ -3,10 +3,11 @@ package catchup
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -59,13 +60,7 @@ func (rp *Replayer) Plan(ctx context.Context, c change.Candidate) Replay {
 	ctx, cancel := context.WithTimeout(ctx, planWithin)
 	defer cancel()
 	planned := make(chan Replay, 1)
-	go func() { // not waited for: a network file system can hang
-		r, err := rp.plan(ctx, c)
-		if err != nil {
-			r = Replay{Problem: err.Error()}
-		}
-		planned <- r
-	}()
+	go func() { planned <- rp.plan(ctx, c) }() // not waited for: a network file system can hang
 	select {
 	case r := <-planned:
 		return r
@@ -74,33 +69,41 @@ func (rp *Replayer) Plan(ctx context.Context, c change.Candidate) Replay {
 	}
 }
 
-func (rp *Replayer) plan(ctx context.Context, c change.Candidate) (Replay, error) {
+func (rp *Replayer) plan(ctx context.Context, c change.Candidate) Replay {
 	if rp.List == nil {
-		return Replay{}, nil
+		return Replay{}
 	}
 	if pg := c.Postgres; len(pg.History) == 0 || pg.Replayable < pg.End {
-		return Replay{}, errors.New("its own WAL is missing or damaged")
+		return Replay{Problem: "its own WAL is missing or damaged"}
 	}
 	listed, stream, err := rp.List(ctx, c)
+	if err != nil {
+		return Replay{Problem: err.Error()}
+	}
 	r := Replay{Problem: listed.Problem, stream: stream, from: wal.LSN(c.Postgres.End)}
-	if err != nil || listed.Until == 0 {
-		return r, err
+	end := wal.LSN(listed.Until)
+	if end == 0 {
+		return r
 	}
-	until := wal.LSN(listed.Until)
-	if err := rp.checkOverlap(ctx, c.Postgres, stream, until); err != nil {
-		return r, err
+	if err := rp.checkOverlap(ctx, c.Postgres, stream, end); err != nil {
+		return Replay{Problem: err.Error()}
 	}
-	end, err := lastRecordEnd(ctx, stream, r.from, until)
-	if err != nil || end <= r.from {
-		return r, err
+	if err := rp.checkRoom(int64(end - r.from + stream.SegmentSize)); err != nil {
+		return Replay{Problem: err.Error()}
 	}
-	r.history = xlog.History(listed.History).Before(end)
-	r.To = cluster.Point{Timeline: r.history.Timeline(), End: cluster.LSN(end)}
-	return r, rp.checkRoom(int64(end - r.from + stream.SegmentSize))
+	if complete, err := lastRecordEnd(ctx, stream, r.from, end); err != nil {
+		r.Problem = err.Error() // the WAL before the damage is still worth a try
+	} else {
+		end = complete
+	}
+	if end > r.from {
+		r.history = xlog.History(listed.History).Before(end)
+		r.To = cluster.Point{Timeline: r.history.Timeline(), End: cluster.LSN(end)}
+	}
+	return r
 }
 
-// checkOverlap refuses archived WAL that differs from the last local segment, as after a revert to
-// disk images. It also reads the segment after that, where an earlier replay may have failed.
+// checkOverlap refuses archived WAL that differs from the last local segment, as after a revert to disk images.
 func (rp *Replayer) checkOverlap(ctx context.Context, pg cluster.Postgres, stream ArchivedStream, until wal.LSN) error {
 	end, size := wal.LSN(pg.End), stream.SegmentSize
 	last := xlog.History(pg.History).Segment(end-1, size)
@@ -112,8 +115,8 @@ func (rp *Replayer) checkOverlap(ctx context.Context, pg cluster.Postgres, strea
 	if err != nil {
 		return fmt.Errorf("read the local segment %s: %w", last.Name(), err)
 	}
-	err = stream.Walk(ctx, last.Start, min(until, last.End+size), func(seg wal.Segment, theirs []byte) error {
-		if seg.Start == last.Start && !bytes.HasPrefix(theirs, last.WithoutPadding(ours)) {
+	err = stream.Walk(ctx, last.Start, min(until, last.End), func(seg wal.Segment, theirs []byte) error {
+		if !bytes.HasPrefix(theirs, last.WithoutPadding(ours)) {
 			return fmt.Errorf("segment %s differs from the local one; see docs/cluster/images.md", seg.Name())
 		}
 		return nil
@@ -125,9 +128,14 @@ func (rp *Replayer) checkOverlap(ctx context.Context, pg cluster.Postgres, strea
 }
 
 // lastRecordEnd returns the end of the last complete record before until. It is at most from if
-// there is none after from.
+// there is none after from. It also reads the segment at which an earlier replay may have failed.
 func lastRecordEnd(ctx context.Context, stream ArchivedStream, from, until wal.LSN) (end wal.LSN, err error) {
 	size := stream.SegmentSize
+	if next := (from - 1).Floor(size) + size; next+size < until {
+		if err := stream.Walk(ctx, next, next+size, func(wal.Segment, []byte) error { return nil }); err != nil {
+			return 0, fmt.Errorf("read the archived WAL at %s: %w", next, err)
+		}
+	}
 	for start, back := until, wal.LSN(1); end == 0 && start > from; back = max(2*back, size) { // a record can span segments
 		start = max(start-min(back, start), from).Floor(size)
 		scanner := wal.NewScanner(start, size)
@@ -163,24 +171,45 @@ func (rp *Replayer) Append(ctx context.Context, r Replay) error {
 	defer stalled.Stop()
 	until := wal.LSN(r.To.End)
 	rp.Log.Info("replaying the archive", "from", r.from, "to", until, "timeline", r.To.Timeline, "wal_mb", uint64(until-r.from)>>20)
-	err := r.stream.Walk(ctx, r.from, until, func(archived wal.Segment, data []byte) error {
-		stalled.Stop()
-		defer stalled.Reset(segmentWithin)
-		seg := r.history.Segment(archived.Start, archived.Size()) // a later timeline may have no complete record
-		return rp.Cache.Modify(func() error {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			return rp.write(r.history, seg, data)
+	if err := rp.User.As(rp.removeUnfinished); err != nil {
+		return fmt.Errorf("remove a segment that an earlier replay left unfinished: %w", err)
+	}
+	walked := make(chan error, 1)
+	go func() { // not waited for, like Plan
+		walked <- r.stream.Walk(ctx, r.from, until, func(archived wal.Segment, data []byte) error {
+			stalled.Stop()
+			defer stalled.Reset(segmentWithin)
+			seg := r.history.Segment(archived.Start, archived.Size()) // a later timeline may have no complete record
+			return rp.Cache.Modify(func() error {
+				if ctx.Err() != nil {
+					return context.Cause(ctx)
+				}
+				return rp.write(r.history, seg, data)
+			})
 		})
-	})
-	if err != nil && ctx.Err() != nil {
+	}()
+	var err error
+	select {
+	case err = <-walked:
+	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("replay the archive up to %s: %w", until, err)
+		return fmt.Errorf("fetch the WAL up to %s: %w", until, err)
 	}
 	return nil
+}
+
+// removeUnfinished removes the temporary files that a crash inside write leaves.
+func (rp *Replayer) removeUnfinished() error {
+	dir := filepath.Join(rp.DataDir, "pg_wal")
+	names, err := fs.Glob(os.DirFS(dir), "."+strings.Repeat("[0-9A-F]", 24)+".*")
+	for _, name := range names {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // write stores the beginning of a segment, and fills the rest with zeros.
