@@ -80,3 +80,15 @@ func TestSilentMemberDoesNotCount(t *testing.T) {
 		}
 	}
 }
+
+// The election after the shutdown would wait for c, and the primary would be down until it gives up.
+func TestNoSwitchoverBesideAStandbyThatWasJustLost(t *testing.T) {
+	m := readyPrimary()
+	m.sync.links = []link{{member: m.cluster.S[0], ok: true}}
+	for _, answers := range []bool{true, false, true} {
+		m.linkProbed(LinkProbed{To: "c", Agent: answers, Either: answers, Postgres: answers})
+		if why := m.unfit("b"); (why == "") != answers {
+			t.Errorf("c answers: %t; the objection to b is %q", answers, why)
+		}
+	}
+}

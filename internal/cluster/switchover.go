@@ -100,7 +100,7 @@ func (m *machine) unfit(id NodeID) string {
 			return string(id) + " cannot be promoted now: " + string(m.cfg.Self) + " cannot connect to its Postgres port"
 		case m.unreachable(id) != "":
 			return string(id) + " cannot be promoted now: " + m.unreachable(id)
-		case !m.couldElect(m.cfg.Self):
+		case !m.reachesQuorum(m.answersNow):
 			return string(id) + " cannot be promoted now: the election needs the agents of more synchronous standbys than " + string(m.cfg.Self) + " reaches"
 		}
 		return ""
@@ -115,6 +115,13 @@ func (m *machine) unfit(id NodeID) string {
 		return string(id) + " is in the primary's zone and therefore not synchronous: switch over to another zone first, then to " + string(id)
 	}
 	return string(id) + " is not a synchronous standby and cannot be promoted: if it has just started, try again when `holdfast status` shows it as one"
+}
+
+// answersNow reports whether a standby's agent would take part in an election. Its heartbeats stay
+// fresh for a while after its host is lost, but a switchover probes it first.
+func (m *machine) answersNow(id NodeID) bool {
+	p := m.peer(id)
+	return m.linked(m.cfg.Self, id) && (p == nil || p.either.failures == 0)
 }
 
 // noTarget says why each synchronous standby cannot take over.
