@@ -8,7 +8,7 @@ func newClusterCmd(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "cluster",
 		Short:   "Create, deploy, resize, stop, start, roll back or recover a cluster",
-		Example: "  holdfast cluster demo\n  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3",
+		Example: "  holdfast cluster demo\n  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --archive s3://backups/pg",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

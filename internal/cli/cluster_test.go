@@ -13,7 +13,7 @@ import (
 // TestInitSaysWhoMayConnect: clients in another subnet are not among them by default.
 func TestInitSaysWhoMayConnect(t *testing.T) {
 	for rule, warns := range map[string]bool{"": true, "hostssl all all 10.0.0.0/8 scram-sha-256": false} {
-		args := []string{"cluster", "init", "orders", "--out", filepath.Join(t.TempDir(), "orders"), "--node", "a=10.0.0.1", "--node", "b=10.0.0.2", "--node", "c=10.0.0.3"}
+		args := []string{"cluster", "init", "orders", "--archive", "none", "--out", filepath.Join(t.TempDir(), "orders"), "--node", "a=10.0.0.1", "--node", "b=10.0.0.2", "--node", "c=10.0.0.3"}
 		if rule != "" {
 			args = append(args, "--hba", rule)
 		}
@@ -29,7 +29,7 @@ func TestInitSaysWhoMayConnect(t *testing.T) {
 func TestInitIPv6(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "orders")
 	var out bytes.Buffer
-	args := []string{"cluster", "init", "orders", "--out", dir, "--node", "a=fd00::1", "--node", "b=fd00::2", "--node", "c=10.0.0.3"}
+	args := []string{"cluster", "init", "orders", "--archive", "none", "--out", dir, "--node", "a=fd00::1", "--node", "b=fd00::2", "--node", "c=10.0.0.3"}
 	if code := Run(t.Context(), Env{Args: args, Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }}); code != exitOK {
 		t.Fatalf("exit code %d\n%s", code, out.String())
 	}
@@ -46,5 +46,33 @@ func TestInitIPv6(t *testing.T) {
 	}
 	if !strings.Contains(out.String(), "root@[fd00::2]:/") {
 		t.Errorf("scp takes the address for a path:\n%s", out.String())
+	}
+}
+
+func TestInitDefaults(t *testing.T) {
+	const three = "--archive none --node a=10.0.0.1,zone=x --node b=10.0.0.2,zone=x --node c=10.0.0.3"
+	for flags, want := range map[string]struct{ mode, says string }{
+		three:                                {"required", "The mode is required"},
+		three + ",zone=x":                    {"required", "no backups"},
+		three + ",zone=y":                    {"preferred", "only c provides one"},
+		three + ",zone=y --cross-zone=false": {"required", ""},
+		three + ",witness":                   {"preferred", "this cluster has 2"},
+		three + ",reader":                    {"preferred", "this cluster has 2"},
+		three + " --k 2":                     {"preferred", "needs 4 members"},
+		three + " --mode preferred":          {"preferred", "on one disk"},
+		"--node a=10.0.0.1":                  {"", "--archive none"},
+		"--node a=10.0.0.1 --archive none --archive-region x": {"", "need --archive URL"},
+	} {
+		dir := filepath.Join(t.TempDir(), "orders")
+		var out bytes.Buffer
+		args := append([]string{"cluster", "init", "orders", "--out", dir}, strings.Fields(flags)...)
+		code := Run(t.Context(), Env{Args: args, Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
+		if (code == exitOK) != (want.mode != "") || !strings.Contains(out.String(), want.says) {
+			t.Errorf("%s: exit code %d\n%s", flags, code, &out)
+		}
+		text, err := os.ReadFile(filepath.Join(dir, "a", "node.yaml"))
+		if (err == nil) != (want.mode != "") || err == nil && !strings.Contains(string(text), "\nmode: "+want.mode+"\n") {
+			t.Errorf("%s: want mode %q, got %v\n%s", flags, want.mode, err, text)
+		}
 	}
 }

@@ -28,6 +28,7 @@ type clusterInit struct {
 	archives        initArchiveFlags
 	asJSON          bool
 	given           func(flag string) bool
+	modeReason      string // why the default is not required
 }
 
 // generated is what `cluster init` and `cluster join` print with --json.
@@ -36,6 +37,9 @@ type generated struct {
 	Dir     string          `json:"dir"`
 	CAKey   string          `json:"ca_key"`
 	Nodes   []generatedNode `json:"nodes"`
+
+	Mode       string `json:"mode,omitempty"`        // empty if the first node takes it from the archive
+	ModeReason string `json:"mode_reason,omitempty"` // why the default is not required
 
 	Description *inheritance `json:"description,omitempty"` // with --from-archive
 }
@@ -53,7 +57,7 @@ func newClusterInitCmd(env Env) *cobra.Command {
 		Use:   "init NAME --node NAME=ADDRESS …",
 		Short: "Generate the configuration and certificates of a new cluster",
 		Long: "Write one directory per node with its node.yaml, certificate and key, then print the steps that\n" +
-			"start the cluster. No host is contacted.\n\n" +
+			"start the cluster. No host is contacted. It needs --archive URL, or --archive none.\n\n" +
 			"With --from-archive, the old cluster's description in that archive replaces the defaults, and the\n" +
 			"command prints what differs. Flags override it.\n\n" +
 			"Options after a node's address:\n" +
@@ -77,14 +81,14 @@ func newClusterInitCmd(env Env) *cobra.Command {
 	f.StringVar(&o.layout.Data, "data", "", "Postgres data directory on each host (default /var/lib/postgresql/holdfast/NAME)")
 	f.StringVar(&o.layout.Bin, "bin", "", "directory of the Postgres binaries on each host (default: detected)")
 	f.StringVar(&o.layout.User, "user", "postgres", "system user that runs Postgres when the agent is root")
-	f.StringVar(&o.spec.Mode, "mode", config.ModePreferred, "with no standby left: preferred (degrade to asynchronous after 10 s) or required (block commits)")
+	f.StringVar(&o.spec.Mode, "mode", "", "with no standby left: required (block commits; the default if any one host can be spared) or preferred (asynchronous after 10 s)")
 	f.StringVar(&o.spec.Profile, "profile", config.ProfileDefault, "failure detection timeouts: default, fast (half as long) or patient (tolerates a 3 s pause of a host)")
 	f.IntVar(&o.spec.K, "k", 1, "number of standbys that must flush each commit")
 	crossZoneFlag(cmd, &o.spec.CrossZone, " (default true if the members have zones)")
 	f.IntVar(&o.port, "port", 5432, "Postgres port")
 	f.IntVar(&o.agentPort, "agent-port", 7400, "port for traffic between agents")
 	f.IntVar(&o.layout.HTTPPort, "http-port", 7480, "port for health checks and metrics, on 127.0.0.1")
-	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins from the members' subnet and private network)")
+	f.StringArrayVar(&o.spec.HBA, "hba", nil, "pg_hba.conf rule for clients; repeatable (default: password logins with TLS from the members' subnet and private network)")
 	f.StringVar(&o.memory, "memory", "", "RAM of each host, such as 16GB, to size shared_buffers and other memory settings")
 	f.StringVar(&o.notify, "notify", "", notifyFileUsage)
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
@@ -117,6 +121,9 @@ func runClusterInit(ctx context.Context, env Env, o clusterInit, name string) er
 	if err := o.completeSpec(inherited); err != nil {
 		return err
 	}
+	if !o.given("archive") {
+		return errNoArchive
+	}
 	if err := o.spec.Write(o.out); errors.Is(err, clustergen.ErrExists) {
 		return withCode(exitRefused, fmt.Errorf("%w and keys are never overwritten: choose another directory with --out", err))
 	} else if err != nil {
@@ -134,7 +141,7 @@ func runClusterInit(ctx context.Context, env Env, o clusterInit, name string) er
 	if len(o.nodes) < 3 {
 		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
 	}
-	result := generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out), Description: inherited}
+	result := generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out), Mode: o.spec.Mode, ModeReason: o.modeReason, Description: inherited}
 	for _, n := range o.spec.Nodes {
 		result.Nodes = append(result.Nodes, generatedNode{n.Name, n.Address, filepath.Join(o.out, n.Name), o.layout.Etc})
 	}
@@ -174,9 +181,41 @@ func (o *clusterInit) completeSpec(inherited *inheritance) (err error) {
 		}
 	}
 	if described {
-		return inherited.inherit(o)
+		if err := inherited.inherit(o); err != nil {
+			return err
+		}
+	} else if inherited != nil && !inherited.absent {
+		return nil // the first node can read the old cluster's mode
 	}
+	return o.chooseMode()
+}
+
+// chooseMode sets the default, unless --mode or the old cluster has given one.
+func (o *clusterInit) chooseMode() error {
+	if o.spec.Mode != "" {
+		return nil
+	}
+	c, err := o.spec.Config()
+	if err != nil {
+		return fmt.Errorf("invalid configuration: %w", err)
+	}
+	o.spec.Mode, o.modeReason = c.DefaultMode()
 	return nil
+}
+
+// modeAdvice says what the mode means for commits, and why a default is not required.
+func (o *clusterInit) modeAdvice() string {
+	const preferred = "The mode is preferred: without a standby, commits go on, and are on one disk."
+	switch {
+	case o.spec.Mode == "":
+		return "The first node takes the mode from the old cluster's archive."
+	case strings.EqualFold(o.spec.Mode, config.ModeRequired):
+		return "The mode is required: without enough standbys, commits wait, and are never on one disk only."
+	case o.modeReason == "":
+		return preferred
+	}
+	return preferred + "\nMode required is the default only if commits survive the loss of any one host:\n" + o.modeReason +
+		".\nAfter adding members, run `holdfast cluster set --mode required`."
 }
 
 // initSteps explains how to start the generated cluster.
@@ -206,7 +245,7 @@ func initSteps(o clusterInit) string {
 	}
 	p("\n3. The first node %s and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml",
 		firstNodeAction(o.spec, o.archives.recovery.options.Target), etc)
-	p("\n%s", archiveAdvice(o.spec))
+	p("\n%s\n\n%s", o.modeAdvice(), archiveAdvice(o.spec))
 	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
 	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
 		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +

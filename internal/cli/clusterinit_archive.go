@@ -15,6 +15,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
+// noArchive is the value of --archive for a cluster without backups.
+const noArchive = "none"
+
+var errNoArchive = errors.New("a cluster needs an archive for its backups: give --archive s3://bucket/prefix or file:///path. To run without backups, give --archive none")
+
 // initArchiveFlags are the flags of `cluster init` that concern archives.
 type initArchiveFlags struct {
 	to, from         archiveFlags
@@ -52,6 +57,9 @@ func setArchiveURL(into *string) func(string) error {
 }
 
 func (f *initArchiveFlags) apply(s *clustergen.Spec) error {
+	if f.to.options.URL == noArchive {
+		f.to.options.URL = ""
+	}
 	to, from, target := f.to.options, f.from.options, f.recovery.options.Target
 	s.Archive = config.Archive{Options: to.Options, Location: f.location, AgeRecipients: to.AgeRecipients, FullEvery: f.full, VerifyEvery: f.verify}
 	s.Archive.CopyTo.URL = f.copyTo
@@ -89,7 +97,7 @@ func archiveAdvice(s clustergen.Spec) string {
 	text := fmt.Sprintf("WAL and backups go to %s/%s.", strings.TrimRight(a.URL, "/"), s.Name)
 	switch {
 	case a.URL == "":
-		return "Without --archive, the cluster has no backups. You can add archive.url to each node.yaml later."
+		return "With --archive none, the cluster has no backups. You can add archive.url to each node.yaml later."
 	case a.Directory() != "":
 		return text + " Mount the same shared directory on every host."
 	case a.CredentialsFile != "":

@@ -31,7 +31,8 @@ type inheritance struct {
 	Carried     []string                 `json:"carried"`
 	Differences []description.Difference `json:"differences"`
 
-	old description.Description
+	old    description.Description
+	absent bool // the archive has no description
 }
 
 // flagOfKey has the flags that keep a key of node.yaml from being inherited.
@@ -54,6 +55,7 @@ func readInheritance(ctx context.Context, from, to archive.Options, target resto
 		Next: "To carry the rest over, run this again with another --out and access to the archive from this machine" + later}
 	switch {
 	case errors.Is(err, archive.ErrNoDescription):
+		h.absent = true
 		d.Text = "the archive has none, so only the data, roles and PostgreSQL settings carry over"
 		d.Next = "Give the old cluster's flags again, and set its client rules, extensions, backup schedule and retention"
 	case errors.Is(err, archive.ErrEncrypted):

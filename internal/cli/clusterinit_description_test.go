@@ -127,7 +127,7 @@ func (s describedArchive) run(flags ...string) (dir, output string) {
 	s.t.Helper()
 	dir = filepath.Join(s.t.TempDir(), "new")
 	var out, errs bytes.Buffer
-	args := append([]string{"cluster", "init", "shop", "--out", dir, "--from-archive", s.options.URL}, flags...)
+	args := append([]string{"cluster", "init", "shop", "--out", dir, "--archive", "none", "--from-archive", s.options.URL}, flags...)
 	if code := Run(s.t.Context(), Env{Args: args, Stdout: &out, Stderr: &errs, Getenv: func(string) string { return "" }}); code != exitOK {
 		s.t.Fatalf("exit code %d\n%s%s", code, &out, &errs)
 	}

@@ -123,7 +123,7 @@ func TestGuesses(t *testing.T) {
 func TestGeneratorsPrintOnlyJSON(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, c := range [][2]string{
-		{"cluster init orders --node a=127.0.0.1", `"dir": "orders/a"`},
+		{"cluster init orders --archive none --node a=127.0.0.1", `"dir": "orders/a"`},
 		{"cluster join orders --node b=127.0.0.2", `"copy_to": "/etc/holdfast/orders"`},
 		{"config check --config orders/a/node.yaml", `"complete": true`},
 		{"config check orders/b/node.yaml", `"node": "b"`},

@@ -12,7 +12,7 @@ It also measures what your storage costs each commit, and tests what a setup los
 
 const rootExample = `  holdfast demo                                 # compare setups and cut their power
   holdfast measure disk /var/lib/postgresql     # measure fsync latency
-  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3`
+  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --archive s3://backups/pg`
 
 // jobs groups the top-level commands in --help. A command that is not listed
 // here belongs to the group "run".

@@ -25,7 +25,7 @@ type Node struct {
 	Run      string   `yaml:"run"`                      // a directory in memory (tmpfs): permits, sockets
 	Identity string   `yaml:"identity"`                 // holds ca.crt, node.crt, node.key (0600)
 	Profile  string   `yaml:"profile" config:"keyword"` // failure detection timers: one of Profiles
-	Mode     string   `yaml:"mode" config:"keyword"`    // preferred (default) or required; read at bootstrap
+	Mode     string   `yaml:"mode" config:"keyword"`    // preferred or required; read at bootstrap; see ModeGiven
 	K        int      `yaml:"k"`                        // how many standbys confirm a commit; read at bootstrap; default 1
 	Members  []Member `yaml:"members"`
 
@@ -49,7 +49,8 @@ type Node struct {
 	Archive     Archive     `yaml:"archive,omitempty" config:"url"`
 	FromArchive FromArchive `yaml:"from_archive,omitempty" config:"url"` // read at bootstrap
 
-	source *source
+	source      *source
+	modeOmitted bool
 }
 
 // Member is one node as the others know it.
@@ -118,8 +119,9 @@ func ParseNode(file string, data []byte) (*Node, error) {
 	}
 	n.source = src
 	setDefault(&n.Profile, ProfileDefault)
-	setDefault(&n.Mode, ModePreferred)
-	setDefault(&n.K, 1) // also for "k: 0", which released versions of `cluster init` could write
+	n.modeOmitted = n.Mode == ""
+	setDefault(&n.Mode, ModePreferred) // what such a file has meant to a cluster that exists
+	setDefault(&n.K, 1)                // also for "k: 0", which released versions of `cluster init` could write
 	if !src.has("cross_zone") {
 		n.CrossZone = n.hasZones()
 	}
@@ -158,7 +160,11 @@ func RunDirOf(file string) string {
 
 // Text returns a node.yaml that means the same as n.
 func (n *Node) Text() ([]byte, error) {
-	return yaml.MarshalWithOptions(n, yaml.JSON(), yaml.OmitZero()) // JSON quotes every string
+	c := *n
+	if c.modeOmitted {
+		c.Mode = ""
+	}
+	return yaml.MarshalWithOptions(&c, yaml.JSON(), yaml.OmitZero()) // JSON quotes every string
 }
 
 // yamlOnlyNumber matches the notations that PostgreSQL lacks: 10_000, 0o600, 0b11.

@@ -41,7 +41,7 @@ func newLayout(t *testing.T) *layout {
 		t.Fatal(err)
 	}
 	port := freePorts(t)
-	l.run("cluster", "init", "refused", "--out", l.dir+"/etc", "--etc", l.dir+"/etc/b", "--state", l.dir+"/state", "--run", l.runDir(), "--data", l.dir+"/pg", "--user", l.user,
+	l.run("cluster", "init", "refused", "--archive", "none", "--out", l.dir+"/etc", "--etc", l.dir+"/etc/b", "--state", l.dir+"/state", "--run", l.runDir(), "--data", l.dir+"/pg", "--user", l.user,
 		"--port", strconv.Itoa(port), "--agent-port", strconv.Itoa(port+1), "--http-port", strconv.Itoa(port+2),
 		"--node", "a=127.0.0.2", "--node", "b=127.0.0.3", "--node", "w=127.0.0.4,witness").want(t, 0)
 	return l
@@ -126,11 +126,11 @@ func TestNodeRefuses(t *testing.T) {
 	}{
 		"unknown key":           {func(l *layout) { l.edit("mode:", "moode:") }, 1, []string{"node.yaml", "[12:1]", "moode"}},
 		"a dangerous setting":   {func(l *layout) { l.edit("  # settings:", "  settings: {fsync: off}\n  # settings:") }, 1, []string{"node.yaml", "fsync", "power cut", "Remove the setting"}},
-		"replication in a rule": {func(l *layout) { l.edit("host all all samenet", "host replication all samenet") }, 1, []string{"node.yaml", "certificate"}},
+		"replication in a rule": {func(l *layout) { l.edit("hostssl all all samenet", "hostssl replication all samenet") }, 1, []string{"node.yaml", "certificate"}},
 		"another node's certificate": {func(l *layout) { l.edit("identity: "+l.dir+"/etc/b", "identity: "+l.dir+"/etc/a") }, 1,
 			[]string{"node.yaml", "identity", `for node "a"`}},
 		"another authority": {func(l *layout) {
-			l.run("cluster", "init", "other", "--out", l.dir+"/other", "--node", "a=127.0.0.5", "--node", "b=127.0.0.6").want(l.t, 0)
+			l.run("cluster", "init", "other", "--archive", "none", "--out", l.dir+"/other", "--node", "a=127.0.0.5", "--node", "b=127.0.0.6").want(l.t, 0)
 			b, err := os.ReadFile(l.dir + "/other/b/ca.crt")
 			if err != nil {
 				l.t.Fatal(err)

@@ -46,6 +46,9 @@ func (h *history) bootstrap() {
 	if h.start.required {
 		flags[1] = "required"
 	}
+	if binary == currentBuild { // releases know no such value
+		flags = append(flags, "--archive", "none")
+	}
 	for range h.start.members {
 		m := h.newHost()
 		m.enlist()

@@ -135,7 +135,7 @@ func (s *site) deploy(initFlags, deployFlags string) []*host {
 
 func (s *site) deployOnAdded(initFlags, deployFlags string) {
 	s.t.Helper()
-	s.workstation.run("holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --profile patient " + initFlags)
+	s.workstation.run("holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --profile patient --archive none " + initFlags)
 	s.workstation.writeCredentials("orders/s3-credentials")
 	s.workstation.run("holdfast cluster deploy orders " + deployFlags)
 }

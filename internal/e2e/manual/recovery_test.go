@@ -89,7 +89,7 @@ func createFromTheArchive(s *site, page *manualtest.Page) []*host {
 // adoptTheSurvivor creates a cluster of one from a standby's data directory.
 func adoptTheSurvivor(s *site, page *manualtest.Page, survivor *host) {
 	survivor.run(page.Block("holdfast.incarnation").Text)
-	s.copyNodeDirectories(s.workstation.run(page.Span("holdfast cluster init") + " orders --out adopted --profile patient --node a=" + survivor.Addr))
+	s.copyNodeDirectories(s.workstation.run(page.Span("holdfast cluster init") + " orders --out adopted --archive none --profile patient --node a=" + survivor.Addr))
 	survivor.run(manualtest.Read(s.t, "cluster/install.md").Block("--no-block").Text)
 	survivor.expectInvoices("43")
 }

@@ -124,7 +124,8 @@ func (c *trio) install(bin string, flags []string) {
 	c.t.Helper()
 	h := c.hosts[0]
 	args := []string{"cluster", "init", "drill", "--out", filepath.Join(h.RunDir(), "made"), "--etc", h.DataDir() + "/etc", "--state", h.DataDir() + "/state",
-		"--data", h.DataDir() + "/pg", "--run", h.RunDir() + "/hf", "--bin", bin, "--hba", "host all all all scram-sha-256"}
+		"--data", h.DataDir() + "/pg", "--run", h.RunDir() + "/hf", "--bin", bin, "--hba", "host all all all scram-sha-256",
+		"--archive", "none", "--mode", "preferred"}
 	for _, x := range c.hosts {
 		args = append(args, "--node", x.Name()+"="+x.Addr())
 	}

@@ -48,6 +48,7 @@ type Bootstrapper struct {
 	promises       *promises
 	founderFormats map[string]int    // what the other members announced
 	inherited      *cluster.Settings // see inheritSettings
+	mode           string            // see chooseMode
 
 	mu        sync.Mutex
 	inspected *change.Founder // the disk as found at startup

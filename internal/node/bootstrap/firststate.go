@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
@@ -109,7 +110,10 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 	for _, m := range b.proc.Config.Members {
 		nodes = append(nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: lineage.FounderID(b.proc.CA, m.Name), Witness: m.Witness, Reader: m.Reader})
 	}
-	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.proc.Config), b.proc.Config.K)
+	if b.mode == "" {
+		b.mode = b.chooseMode(ctx)
+	}
+	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.mode), b.proc.Config.K)
 	r.CommonFormat = b.bootstrapFormat(ctx)
 	if r.CommonFormat >= 2 && b.inst.Adopted() {
 		r.Origin = time.Now().UnixMicro()
@@ -132,6 +136,26 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 	}
 	b.proc.Lineage.Set(change.LineageOf(r, system))
 	return nil
+}
+
+// chooseMode returns the mode of node.yaml. Without one, it returns that of the restored cluster,
+// or the default for these members.
+func (b *Bootstrapper) chooseMode(ctx context.Context) string {
+	c := b.proc.Config
+	if c.ModeGiven() {
+		return c.Mode
+	}
+	if c.FromArchive.URL != "" && len(c.Promotable()) > c.K { // with fewer, mode required would reject clients
+		old, err := backup.SourceDescription(ctx, c.FromArchive) // inherit reports a failure
+		if mode := old.Config().Mode; err == nil && mode != "" {
+			return mode
+		}
+	}
+	mode, whyNot := c.DefaultMode()
+	if whyNot != "" {
+		b.proc.Log.Warn("starting in mode preferred, because mode required could not spare a host", "reason", whyNot)
+	}
+	return mode
 }
 
 // bootstrapZones applies cross_zone to the first cluster state.

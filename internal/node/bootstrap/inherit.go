@@ -79,6 +79,7 @@ func (b *Bootstrapper) settingsOutsideNodeFile(old description.Description) map[
 // describeSelf counts the old node.yaml's settings that are in force as part of this one.
 func (b *Bootstrapper) describeSelf(old description.Description) description.Description {
 	c := *b.proc.Config
+	c.Mode = b.mode
 	c.Postgres.Settings = pgsettings.Merge(b.settingsOutsideNodeFile(old), c.Postgres.Settings)
 	c.Members = b.proc.Roster.Members()
 	for i, m := range c.Members {

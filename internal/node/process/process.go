@@ -241,9 +241,9 @@ func OwnSettings(c *config.Node) pgconf.Own {
 	return pgconf.Own{Settings: c.Postgres.Settings, HBA: c.Postgres.HBA, SlotCap: slots, MaxReplayDelay: limit, ThrottleCommits: c.Replay.ThrottleCommits}
 }
 
-// ModeOf returns the replication mode in node.yaml. It applies only while there is no cluster state.
-func ModeOf(c *config.Node) cluster.Mode {
-	if c.Mode == config.ModeRequired && !mutation.RequiredModeDegrades.Active() {
+// ModeOf converts a mode of node.yaml, which applies only while there is no cluster state.
+func ModeOf(mode string) cluster.Mode {
+	if mode == config.ModeRequired && !mutation.RequiredModeDegrades.Active() {
 		return cluster.Required
 	}
 	return cluster.Preferred

@@ -150,7 +150,7 @@ func (rec *Recoverer) Begin(ctx context.Context, shown *change.Consent, allowUnr
 func (rec *Recoverer) lastKnownState() cluster.ClusterState {
 	r := rec.store.Logged()
 	if r.Version == 0 {
-		r.WantK, r.Mode = rec.proc.Config.K, process.ModeOf(rec.proc.Config)
+		r.WantK, r.Mode = rec.proc.Config.K, process.ModeOf(rec.proc.Config.Mode)
 		if l := rec.proc.Lineage.Get(); l.HadData {
 			r.Origin = l.Born
 		}

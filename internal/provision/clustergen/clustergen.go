@@ -22,13 +22,14 @@ import (
 
 // Spec describes a new cluster.
 type Spec struct {
-	Name          string
-	Mode, Profile string
-	K             int               // standbys that must acknowledge a commit
-	CrossZone     *bool             // nil: on if the members have zones
-	HBA           []string          // pg_hba.conf rules for clients
-	Settings      map[string]string // of Postgres, on every data node
-	Nodes         []Node
+	Name      string
+	Mode      string // empty leaves it to the bootstrap
+	Profile   string
+	K         int               // standbys that must acknowledge a commit
+	CrossZone *bool             // nil: on if the members have zones
+	HBA       []string          // pg_hba.conf rules for clients
+	Settings  map[string]string // of Postgres, on every data node
+	Nodes     []Node
 
 	Archive     config.Archive
 	FromArchive config.FromArchive
@@ -132,7 +133,11 @@ func (s Spec) NodeYAML(self Node) []byte {
 	p("cluster: %s\nnode: %s", s.Name, self.Name)
 	p("state: %s\nrun: %s\nidentity: %s", self.State, self.Run, self.Etc)
 	p("\n# Each commit waits for k standbys. With no standby left, mode \"preferred\" degrades to\n# asynchronous replication and \"required\" blocks commits.\n# Both are read only at bootstrap. Change them later with `holdfast cluster set`.")
-	p("profile: %s\nmode: %s\nk: %d", s.Profile, s.Mode, s.K)
+	p("profile: %s", s.Profile)
+	if s.Mode != "" {
+		p("mode: %s", s.Mode)
+	}
+	p("k: %d", s.K)
 	if s.CrossZone != nil {
 		p("cross_zone: %t", *s.CrossZone)
 	}

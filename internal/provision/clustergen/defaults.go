@@ -37,10 +37,10 @@ func megabytes(n int64) string {
 // privateNetworks are those of RFC 1918, RFC 6598 and RFC 4193.
 var privateNetworks = []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"}
 
-// DefaultHBA returns client rules for the members' networks. samenet alone matches no other
-// host where interfaces have /32 addresses, as in many clouds.
+// DefaultHBA returns client rules for the members' networks. Only loopback may do without TLS.
+// samenet alone matches no other host where interfaces have /32 addresses, as in many clouds.
 func DefaultHBA(nodes []Node) []string {
-	rules := []string{"host all all samenet scram-sha-256"}
+	rules := []string{"host all all 127.0.0.0/8 scram-sha-256", "host all all ::1/128 scram-sha-256", "hostssl all all samenet scram-sha-256"}
 	for _, n := range nodes {
 		host, _, _ := net.SplitHostPort(n.Address)
 		for _, network := range clientNetworks(host) {

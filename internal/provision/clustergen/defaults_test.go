@@ -49,7 +49,12 @@ func TestDefaultHBA(t *testing.T) {
 		}
 		var got []string
 		for _, rule := range DefaultHBA(nodes) {
-			got = append(got, strings.Fields(rule)[3])
+			switch f := strings.Fields(rule); {
+			case f[0] == "hostssl":
+				got = append(got, f[3])
+			case f[3] != "127.0.0.0/8" && f[3] != "::1/128":
+				t.Errorf("%s: the rule %q admits a login without TLS", hosts, rule)
+			}
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("%s: got %v, want %s", hosts, got, want)

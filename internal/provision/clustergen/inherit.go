@@ -28,7 +28,7 @@ func (s *Spec) Inherit(d description.Description, given func(key string) bool) (
 		}
 	}
 	inherit("profile", func(s *Spec) { s.Profile = old.Profile })
-	if standbys := s.promotable() - 1; standbys > 0 { // without one, mode required would reject clients
+	if standbys := len(s.members().Promotable()) - 1; standbys > 0 { // without one, mode required would reject clients
 		inherit("mode", func(s *Spec) { s.Mode = old.Mode })
 		inherit("k", func(s *Spec) { s.K = min(old.K, standbys) })
 	}
@@ -74,15 +74,6 @@ func (s Spec) members() *config.Node {
 		c.Members = append(c.Members, n.Member)
 	}
 	return c
-}
-
-func (s Spec) promotable() (n int) {
-	for _, m := range s.Nodes {
-		if !m.Witness && !m.Reader {
-			n++
-		}
-	}
-	return n
 }
 
 // Files returns the fields of c that name a file which each host needs, and which can be inherited.

@@ -45,6 +45,7 @@ type Options struct {
 	InitFlags []string // further flags for `cluster init`
 	Binary    string   // default: this checkout's build
 
+	DefaultMode   bool   // leave the mode to `cluster init`; otherwise it is preferred, unless InitFlags or an archive give one
 	VerifyBackups bool   // keep the trial restores that `cluster init` schedules
 	BinDir        string // the PostgreSQL programs; default: HOLDFAST_PG_BINDIR, or the newest installed
 }
@@ -110,6 +111,12 @@ func New(t testing.TB, o Options) *Cluster {
 	}
 	if o.Binary == "" && slices.Contains(o.InitFlags, "--archive") && !o.VerifyBackups {
 		args = append(args, "--archive-verify-every", "off")
+	}
+	if o.Binary == "" && !slices.Contains(o.InitFlags, "--archive") {
+		args = append(args, "--archive", "none")
+	}
+	if !o.DefaultMode && !slices.Contains(o.InitFlags, "--from-archive") {
+		args = append(args, "--mode", "preferred")
 	}
 	if r := run(c.Binary, nil, append(args, o.InitFlags...)); r.Code != 0 {
 		t.Fatalf("cluster init: %s", r)
