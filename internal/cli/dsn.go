@@ -83,6 +83,7 @@ func newDSNCmd(env Env) *cobra.Command {
 	fl.StringVar(&o.User, "user", "app", "role to log in as")
 	fl.StringVar(&o.Database, "database", "", "database (default: the user name)")
 	fl.StringVar(&o.SSLMode, "sslmode", "require", "libpq sslmode; verify-full needs your own server certificates")
+	fl.BoolVar(&o.ChannelBinding, "channel-binding", true, "with sslmode require: refuse an intercepted connection, if the driver can; needs a SCRAM password")
 	fl.BoolVar(&o.Replica, "replica", false, "prefer a standby, for read-only queries")
 	fl.BoolVar(&o.FastFailover, "fast-failover", false, "without a proxy: detect a dead host quickly; for short transactions, not for COPY, pg_restore or long JDBC statements")
 	fl.BoolVar(&asJSON, "json", false, "print JSON")
@@ -143,6 +144,10 @@ const dsnAdvice = `Notes (details and tested code in docs/cluster/clients.md):
   synchronous replication". Retry it with an idempotency key, in a transaction that writes.
 `
 
+const dsnBindingAdvice = `- Channel binding refuses an intercepted connection. For a role without a SCRAM password, or libpq before 13,
+  add --channel-binding=false. asyncpg and node-postgres cannot require it, so give them --sslmode verify-full.
+`
+
 const dsnHostsAdvice = `- Drivers try the hosts in order, and a dead host adds 1 to 2 s to each new connection. For failover in
   under a second, and for node-postgres, run "holdfast proxy" and use "holdfast dsn --proxy".
 `
@@ -199,7 +204,11 @@ func printDSN(env Env, form string, o dsn.Options, asJSON bool) error {
 		}
 		fmt.Fprintf(&b, "%s:\n\n  %s\n\n", title, strings.ReplaceAll(all[f], "\n", "\n  "))
 	}
-	switch b.WriteString(dsnAdvice); {
+	b.WriteString(dsnAdvice)
+	if o.Binds() {
+		b.WriteString(dsnBindingAdvice)
+	}
+	switch {
 	case o.Proxy == nil && o.FastFailover:
 		b.WriteString(dsnHostsAdvice + dsnFastAdvice)
 	case o.Proxy == nil:

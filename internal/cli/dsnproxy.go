@@ -116,6 +116,7 @@ func describePort(address string, running []api.Proxy) *dsn.Proxy {
 		if _, main, _ := net.SplitHostPort(p.Listen); main == port && p.Pooler != nil {
 			out.PreparedStatements = p.Pooler.PreparedStatements && (out.PreparedStatements || !out.Pooled)
 			out.Isolated = p.Pooler.Isolated && (out.Isolated || !out.Pooled)
+			out.ChannelBinding = p.Pooler.ChannelBinding && (out.ChannelBinding || !out.Pooled)
 			out.Pooled = true
 		}
 	}

@@ -1,7 +1,10 @@
 package proxy
 
 import (
+	"crypto/sha256"
+	"crypto/sha512"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"os"
@@ -22,6 +25,7 @@ type certificate struct {
 
 type loadedCertificate struct {
 	pair     *tls.Certificate
+	binding  []byte // see channelBinding
 	notAfter time.Time
 	failure  string // why newer files are not in use
 }
@@ -46,9 +50,34 @@ func newCertificate(certFile, keyFile, caFile string, log *slog.Logger, now time
 func (c *certificate) use(pair pki.KeyPair, notAfter time.Time) error {
 	parsed, err := tls.X509KeyPair(pair.CertPEM, pair.KeyPEM)
 	if err == nil {
-		c.current.Store(&loadedCertificate{pair: &parsed, notAfter: notAfter})
+		c.current.Store(&loadedCertificate{pair: &parsed, binding: channelBinding(parsed.Leaf), notAfter: notAfter})
 	}
 	return err
+}
+
+// channelBinding returns the tls-server-end-point of RFC 5929, or nil for a signature that drivers
+// cannot derive one from.
+func channelBinding(c *x509.Certificate) []byte {
+	switch c.SignatureAlgorithm {
+	case x509.SHA1WithRSA, x509.ECDSAWithSHA1, x509.SHA256WithRSA, x509.ECDSAWithSHA256:
+		sum := sha256.Sum256(c.Raw)
+		return sum[:]
+	case x509.SHA384WithRSA, x509.ECDSAWithSHA384:
+		sum := sha512.Sum384(c.Raw)
+		return sum[:]
+	case x509.SHA512WithRSA, x509.ECDSAWithSHA512:
+		sum := sha512.Sum512(c.Raw)
+		return sum[:]
+	}
+	return nil
+}
+
+// pin returns base with the current certificate, which a renewal does not change, and its channel binding.
+func (c *certificate) pin(base *tls.Config) (*tls.Config, []byte) {
+	current, pinned := c.current.Load(), base.Clone()
+	pinned.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.pair, nil }
+	pinned.SessionTicketsDisabled = true // a resumed session would keep an earlier certificate
+	return pinned, current.binding
 }
 
 // version changes with the files' contents. A renewal may keep their size and time.

@@ -115,7 +115,8 @@ func (p *proxy) report() api.ProxyReport {
 	if r.Drained = s.top.drain; p.pool != nil {
 		status := p.pool.Status()
 		r.Waiting, r.Refusals, r.Disconnected = r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
-		r.Pooler = &api.Pooler{Version: api.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true}
+		r.Pooler = &api.Pooler{Version: api.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true,
+			ChannelBinding: p.certificate.current.Load().binding != nil}
 		if p.pool.Drained() != s.top.drain {
 			r.Drained = 0
 		}

@@ -48,7 +48,11 @@ func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
 	}
 	_ = client.SetDeadline(time.Now().Add(startupTimeout))
 	plain := relay.Unscheduled(client)
-	conn, first, err := negotiate(plain, first, p.clientTLS)
+	clientTLS, binding := p.certificate.pin(p.clientTLS)
+	conn, first, err := negotiate(plain, first, clientTLS)
+	if conn == plain {
+		binding = nil
+	}
 	_ = client.SetDeadline(time.Time{})
 	switch {
 	case err == nil && first.kind == packetCancel:
@@ -60,7 +64,7 @@ func (p *proxy) servePooled(ctx context.Context, client net.Conn) {
 		p.refuse(client, first, refusal{"invalid", notAuthorized, "SSL required: the pooled port listens on the network; set sslmode=require"})
 	default:
 		stop() // the pool says why a session ends
-		p.pool.Serve(ctx, conn, first.bytes, func() bool { return hasLeft(client) })
+		p.pool.Serve(ctx, conn, first.bytes, binding, func() bool { return hasLeft(client) })
 	}
 	_ = client.Close()
 }

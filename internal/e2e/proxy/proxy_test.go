@@ -7,9 +7,11 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -113,6 +115,7 @@ func TestProxy(t *testing.T) {
 	mustQuery(t, mustConnect(t, direct, ""), "CREATE TABLE t (id int)")
 
 	t.Run("unpooled", func(t *testing.T) { testUnpooled(t, direct) })
+	t.Run("channel binding", func(t *testing.T) { testChannelBinding(t, c, p) })
 	t.Run("cancel", func(t *testing.T) {
 		awaitValue(c, read, "", "SELECT pg_is_in_recovery()", "t")
 		for _, address := range []string{p.Listen, direct, read} {
@@ -196,6 +199,57 @@ func testCredential(t *testing.T, c *clustertest.Cluster, file string) {
 			t.Errorf("%s: %s", args, r)
 		}
 	}
+}
+
+// testChannelBinding uses the printed strings, and then puts a relay that ends TLS before the pool.
+func testChannelBinding(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy) {
+	c.Await("the proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 1 })
+	n := c.Primary()
+	for _, flags := range []string{"", "--proxy", "--direct"} {
+		dsn := strings.TrimSpace(n.MustRun(strings.Fields("dsn --for libpq " + flags)...))
+		out, err := exec.CommandContext(t.Context(), filepath.Join(c.BinDir, "psql"), "-XAtc", "SELECT 1", dsn+"&password="+clustertest.AppPassword).CombinedOutput()
+		if err != nil || !strings.Contains(dsn, "channel_binding=require") {
+			t.Errorf("%s: %v: %s", dsn, err, out)
+		}
+	}
+	mustConnect(t, p.Listen, "channel_binding=require")
+	relay := relayWithOwnTLS(t, p.Listen)
+	mustConnect(t, relay, "channel_binding=disable")
+	if _, err := once(relay, "channel_binding=require", "SELECT 1"); sqlState(err) != "28000" {
+		t.Errorf("a login through another certificate: %v", err)
+	}
+}
+
+// relayWithOwnTLS returns the address of a relay to server that shows clients its own certificate.
+func relayWithOwnTLS(t *testing.T, server string) string {
+	pair, err := pki.SelfSigned(pki.Request{CommonName: "relay", Server: true, NotAfter: time.Now().Add(time.Hour)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, _ := tls.X509KeyPair(pair.CertPEM, pair.KeyPEM)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	relay := func(near net.Conn) {
+		defer near.Close() //nolint:errcheck // the client reports a failure
+		far, err := net.Dial("tcp", server)
+		if err != nil {
+			return
+		}
+		_, _ = io.CopyN(far, near, 8) // the request for TLS
+		_, _ = io.CopyN(near, far, 1)
+		front, back := tls.Server(near, &tls.Config{Certificates: []tls.Certificate{cert}}), tls.Client(far, &tls.Config{InsecureSkipVerify: true})
+		go func() { _, _ = io.Copy(back, front); _ = far.Close() }()
+		_, _ = io.Copy(front, back)
+	}
+	go func() {
+		for near, err := l.Accept(); err == nil; near, err = l.Accept() {
+			go relay(near)
+		}
+	}()
+	return l.Addr().String()
 }
 
 func testUnpooled(t *testing.T, address string) {

@@ -75,6 +75,8 @@ type Pooler struct {
 	PreparedStatements bool   `json:"prepared_statements"`   // named prepared statements work
 	Isolated           bool   `json:"isolated,omitempty"`    // each client keeps its own session state
 	Disconnects        bool   `json:"disconnects,omitempty"` // the proxy obeys ProxyUpdate.Disconnect
+
+	ChannelBinding bool `json:"channel_binding,omitempty"` // logins can use SCRAM-SHA-256-PLUS
 }
 
 // ProxyDisconnect asks a proxy to end a role's pooled clients. In a report it says how many there were.

@@ -3,6 +3,7 @@
 package dsn
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/url"
@@ -25,6 +26,9 @@ type Options struct {
 	User     string
 	Database string
 	SSLMode  string // as libpq has it; empty: require
+	// ChannelBinding makes a SCRAM login prove that nobody intercepts TLS, where the driver and the
+	// port can. It applies to SSLMode require, which does not verify the certificate.
+	ChannelBinding bool
 	// Replica asks for a standby, if there is one that answers, instead of the primary.
 	Replica bool
 	// FastFailover adds timeouts that detect a dead host quickly. They also end a COPY
@@ -84,6 +88,7 @@ func String(f Form, o Options) (string, error) {
 	case SQLAlchemy:
 		return o.sqlAlchemyURL(), nil
 	case Asyncpg:
+		o.ChannelBinding = false // it would send the parameter to the server
 		return o.url("postgresql", o.attrs()), nil
 	case Rails:
 		return o.rails(), nil
@@ -123,13 +128,27 @@ type pair struct{ key, value string }
 // attrs says which of the hosts is wanted, and how.
 func (o Options) attrs() []pair {
 	if o.Proxy != nil {
-		return []pair{{"sslmode", o.SSLMode}}
+		return o.tls("channel_binding")
 	}
 	want := "read-write"
 	if o.Replica {
 		want = "prefer-standby"
 	}
-	return []pair{{"target_session_attrs", want}, {"sslmode", o.SSLMode}}
+	return append([]pair{{"target_session_attrs", want}}, o.tls("channel_binding")...)
+}
+
+// Binds reports whether the strings ask for channel binding.
+func (o Options) Binds() bool {
+	portCan := o.Proxy == nil || !o.Proxy.Pooled || o.Proxy.ChannelBinding
+	return o.ChannelBinding && portCan && cmp.Or(o.SSLMode, "require") == "require"
+}
+
+// tls takes the driver's name for channel binding.
+func (o Options) tls(binding string) []pair {
+	if o.Binds() {
+		return []pair{{"sslmode", o.SSLMode}, {binding, "require"}}
+	}
+	return []pair{{"sslmode", o.SSLMode}}
 }
 
 func (o Options) libpq() []pair {
@@ -199,12 +218,11 @@ func (o Options) jdbc() string {
 	if o.Replica {
 		want = "preferSecondary"
 	}
-	pairs := []pair{
-		{"user", o.User}, {"targetServerType", want}, {"sslmode", o.SSLMode}, {"connectTimeout", o.connectSeconds()},
-		{"hostRecheckSeconds", "1"}, {"tcpKeepAlive", "true"},
-	}
+	tls := o.tls("channelBinding")
+	pairs := slices.Concat([]pair{{"user", o.User}, {"targetServerType", want}}, tls,
+		[]pair{{"connectTimeout", o.connectSeconds()}, {"hostRecheckSeconds", "1"}, {"tcpKeepAlive", "true"}})
 	if o.Proxy != nil {
-		pairs = []pair{{"user", o.User}, {"sslmode", o.SSLMode}}
+		pairs = append([]pair{{"user", o.User}}, tls...)
 	} else if o.FastFailover {
 		pairs = append(pairs, pair{"socketTimeout", "30"})
 	}

@@ -16,6 +16,8 @@ type Proxy struct {
 	PreparedStatements bool
 	// Isolated says that each client of the pool keeps its own session state, as on a direct connection.
 	Isolated bool
+	// ChannelBinding says that the pool supports it. Other ports always do.
+	ChannelBinding bool
 }
 
 // unprepared reports whether drivers must not use named prepared statements.
@@ -27,6 +29,8 @@ func (p *Proxy) shared() bool { return p != nil && p.Pooled && !p.Isolated }
 // Hint returns what the application's code must do besides using the string, or "".
 func Hint(f Form, o Options) string {
 	switch {
+	case f == PGX && o.Binds():
+		return "needs pgx 5.9 or later, or --channel-binding=false"
 	case f == Asyncpg && o.Proxy == nil:
 		return "needs asyncpg 0.28 or later"
 	case f == Asyncpg && o.Proxy.unprepared():

@@ -32,6 +32,7 @@ type client struct {
 	wire
 	pool    *Pool
 	hasLeft func() bool // see Serve
+	binding []byte      // see Serve
 	params  map[string]string
 	options string   // see optionsOf
 	login   *profile // of its own login, or of one like it
@@ -71,9 +72,9 @@ type client struct {
 }
 
 // Serve authenticates a client whose startup packet has been read, and relays it until either side ends.
-// hasLeft reports whether the peer has closed conn, and reads nothing.
-func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup []byte, hasLeft func() bool) {
-	c := &client{wire: newWire(conn), pool: p, hasLeft: hasLeft, requests: bufio.NewWriterSize(nil, bufferSize),
+// binding is the channel binding of conn's TLS, or nil. hasLeft reports whether the peer has closed conn, and reads nothing.
+func (p *Pool) Serve(ctx context.Context, conn net.Conn, startup, binding []byte, hasLeft func() bool) {
+	c := &client{wire: newWire(conn), pool: p, hasLeft: hasLeft, binding: binding, requests: bufio.NewWriterSize(nil, bufferSize),
 		wake: make(chan struct{}, 1), progress: make(chan struct{}, 1), inspections: rate.NewLimiter(rate.Every(time.Second), 64)}
 	c.ctx, c.end = context.WithCancelCause(ctx)
 	interrupted := make(chan struct{})
@@ -218,10 +219,13 @@ func (c *client) authenticate(name login) error {
 		c.end(ownError(protocolViolation, "no password within "+LoginTimeout.String()))
 	})
 	defer slow.Stop()
-	key, err := v.challenge(c.wire)
+	key, err := v.challenge(c.wire, c.binding)
 	switch {
 	case errors.Is(err, errMalformed):
-		return ownError(protocolViolation, "invalid SCRAM exchange; the pooled port has no channel binding")
+		return ownError(protocolViolation, "invalid SCRAM exchange")
+	case errors.Is(err, errIntercepted):
+		p.failedLogins.Add(1)
+		return ownError(notAuthorized, "SCRAM channel binding check failed: something between the client and the proxy ends TLS")
 	case errors.Is(err, errWrongPassword):
 		p.failedLogins.Add(1)
 		if excluded != "" {

@@ -110,7 +110,7 @@ func FuzzClientInput(f *testing.F) {
 		_, _ = parseStartup(input)
 		_, _ = parseVerifier(string(input))
 		newCatalog([]definition{{name: string(input), arguments: string(input), body: string(input)}}).find(input)
-		if _, err := mockVerifier("secret", "app").challenge(newWire(script{r: bytes.NewReader(input)})); err == nil {
+		if _, err := mockVerifier("secret", "app").challenge(newWire(script{r: bytes.NewReader(input)}), []byte("binding")); err == nil {
 			t.Error("logged in without a password")
 		}
 		if sql := constant(string(input)); strings.Count(sql, "'") != 2 || strings.Count(sql, `\`) != strings.Count(sql, `\x`) || strings.Contains(sql, "\x00") {

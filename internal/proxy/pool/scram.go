@@ -15,12 +15,16 @@ import (
 
 // SCRAM is defined in RFC 5802. A client's proof reveals its ClientKey to whoever has the verifier,
 // and with that key the pool logs in to Postgres. A verifier alone logs nobody in.
-const mechanism = "SCRAM-SHA-256"
+const (
+	mechanism      = "SCRAM-SHA-256"
+	boundMechanism = mechanism + "-PLUS"
+)
 
 var (
 	b64          = base64.StdEncoding
 	verifierForm = regexp.MustCompile(`^SCRAM-SHA-256\$(\d+):([^$,]+)\$([^:]+):(.+)$`)
 
+	errIntercepted   = errors.New("wrong channel binding")
 	errWrongPassword = errors.New("wrong password")
 )
 
@@ -59,8 +63,21 @@ func (v verifier) mask(b []byte, exchange string) []byte {
 	return out
 }
 
-// challenge authenticates a client, and returns its ClientKey.
-func (v verifier) challenge(client wire) ([]byte, error) {
+// boundData returns what a client that chose this mechanism and flag must sign after its header.
+func boundData(name, flag string, binding []byte) ([]byte, error) {
+	switch {
+	case name == boundMechanism && flag == "p=tls-server-end-point" && binding != nil:
+		return binding, nil
+	case name == mechanism && flag == "y" && binding != nil: // it was told that the pool has no channel binding
+		return nil, errIntercepted
+	case name == mechanism && (flag == "y" || flag == "n"):
+		return nil, nil
+	}
+	return nil, errMalformed
+}
+
+// challenge authenticates a client, and returns its ClientKey. With a binding, it offers channel binding.
+func (v verifier) challenge(client wire, binding []byte) ([]byte, error) {
 	ask := func(m pgproto3.Message) ([]byte, error) {
 		_ = client.send(m)
 		kind, body, err := client.receive(maxLoginMessage)
@@ -69,14 +86,22 @@ func (v verifier) challenge(client wire) ([]byte, error) {
 		}
 		return body, err
 	}
-	body, err := ask(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{mechanism}})
+	offered := []string{mechanism}
+	if binding != nil {
+		offered = []string{boundMechanism, mechanism}
+	}
+	body, err := ask(&pgproto3.AuthenticationSASL{AuthMechanisms: offered})
 	if err != nil {
 		return nil, err
 	}
 	name, rest := cString(body)
 	first := strings.Split(string(rest[min(4, len(rest)):]), ",") // binding, identity, user, nonce
-	if string(name) != mechanism || len(first) < 4 || first[0] != "n" && first[0] != "y" || first[1] != "" || !strings.HasPrefix(first[3], "r=") {
+	if len(first) < 4 || first[1] != "" || !strings.HasPrefix(first[3], "r=") {
 		return nil, errMalformed
+	}
+	bound, err := boundData(string(name), first[0], binding)
+	if err != nil {
+		return nil, err
 	}
 	nonce := first[3] + rand.Text()
 	offer := nonce + ",s=" + v.salt + ",i=" + v.iterations
@@ -85,8 +110,12 @@ func (v verifier) challenge(client wire) ([]byte, error) {
 	}
 	final, encoded, _ := strings.Cut(string(body), ",p=")
 	proof, err := b64.DecodeString(encoded)
-	if err != nil || len(proof) != sha256.Size || final != "c="+b64.EncodeToString([]byte(first[0]+",,"))+","+nonce {
+	channel, signedNonce, _ := strings.Cut(final, ",")
+	if err != nil || len(proof) != sha256.Size || signedNonce != nonce {
 		return nil, errMalformed
+	}
+	if channel != "c="+b64.EncodeToString(append([]byte(first[0]+",,"), bound...)) {
+		return nil, errIntercepted
 	}
 	exchange := strings.Join(first[2:], ",") + "," + offer + "," + final
 	key := v.mask(proof, exchange)
