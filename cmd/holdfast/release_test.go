@@ -30,7 +30,7 @@ func TestRelease(t *testing.T) {
 		}
 		return files[0]
 	}
-	if got := run(t, root, helm, "template", "db", only("*.tgz"), "--set", "image.tag=1,storage.className=c"); !strings.Contains(got, `"registry.example.com/holdfast:1"`) {
+	if got := run(t, root, helm, "template", "db", only("*.tgz"), "--set", "image.tag=1,storage.className=c,archive.url=none"); !strings.Contains(got, `"registry.example.com/holdfast:1"`) {
 		t.Errorf("the chart does not name the image:\n%s", got)
 	}
 	version := run(t, root, "scripts/version")

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
@@ -77,6 +78,17 @@ func (c control) Alarms() *alarm.Board { return c.p.Alarms }
 
 func (c control) Reload(ctx context.Context) error {
 	_, err := c.reload.reload(ctx)
+	return err
+}
+
+func (c control) SetReplication(ctx context.Context, mode string, k int) error {
+	var to *cluster.Mode
+	if mode != "" {
+		to = new(process.ModeOf(mode))
+	}
+	_, err := c.store.Update(ctx, func(r *cluster.ClusterState) error {
+		return process.Refusal(change.Set(r, to, k, nil, c.p.Roster.Current()))
+	})
 	return err
 }
 

@@ -32,7 +32,7 @@ func TestDriversReadTheSecret(t *testing.T) {
 	}{
 		"psycopg":    {"uri multihost-uri proxy-uri", python("import psycopg\nprint(psycopg.connect(uri).execute(sql).fetchone()[0])")},
 		"SQLAlchemy": {"uri proxy-uri", python("import sqlalchemy as a\nprint(a.create_engine(uri).connect().scalar(a.text(sql)))")},
-		"asyncpg":    {"asyncpg-uri proxy-uri", python("import asyncio, asyncpg\nasync def f(): print(await (await asyncpg.connect(uri)).fetchval(sql))\nasyncio.run(f())")},
+		"asyncpg":    {"asyncpg-uri proxy-asyncpg-uri", python("import asyncio, asyncpg\nasync def f(): print(await (await asyncpg.connect(uri)).fetchval(sql))\nasyncio.run(f())")},
 		"Ruby":       {"uri proxy-uri", []string{"ruby", "-rpg", "-e", "puts PG.connect(ENV['URI']).exec('SELECT current_user').getvalue(0, 0)"}},
 		"JDBC":       {"jdbc-uri proxy-jdbc-uri", []string{"java", "-cp", "/usr/share/java/postgresql.jar", java}},
 		"node-postgres": {"node-uri proxy-node-uri", []string{"node", "-e",

@@ -197,14 +197,15 @@ func TestExistingSecrets(t *testing.T) {
 func TestInvalidValues(t *testing.T) {
 	kubetest.Use(t)
 	for set, want := range map[string]string{
-		"replicas=2":                             "replicas",
-		"replicas=0":                             "replicas",
-		"replicas=1,mode=required":               "preferred",
-		"notify.webhook=https://example.com/x":   "webhook",
-		"proxy.poolSessions=none":                "poolSessions",
-		"replica=3":                              "replica",
-		"mode=strict":                            "mode",
-		"archive.endpoint=http://localhost":      "url",
+		"replicas=2":                           "replicas",
+		"replicas=0":                           "replicas",
+		"replicas=1,mode=required":             "preferred",
+		"notify.webhook=https://example.com/x": "webhook",
+		"proxy.poolSessions=none":              "poolSessions",
+		"replica=3":                            "replica",
+		"mode=strict":                          "mode",
+		"archive.url=null,archive.endpoint=http://localhost": "url",
+		"archive.url=null":                       "set it to none",
 		"archive.url=s3://b,archive.keepFor=14d": "keepFor",
 		"postgres.initSQL[0].database=x":         "sql",
 		"app.user=holdfast":                      "user",
@@ -214,7 +215,7 @@ func TestInvalidValues(t *testing.T) {
 		"fullnameOverride=twenty-one-characters": "at most 20",
 	} {
 		out, err := exec.CommandContext(t.Context(), "helm", "template", "db", chartDir,
-			"--set", "image.repository=r,image.tag=1,storage.className=c", "--set", set).CombinedOutput()
+			"--set", "image.repository=r,image.tag=1,storage.className=c,archive.url=none", "--set", set).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("%s: want an error with %q, got %v: %.300s", set, want, err, out)
 		}

@@ -169,7 +169,7 @@ func TestPoolValues(t *testing.T) {
 		"proxy.poolSessions=shared":                                      "false 0 isolated",
 	} {
 		manifest := c.Run("helm", "template", "db", chartDir, "--show-only", "templates/proxy.yaml", "--set", set,
-			"--set", "image.repository=r,image.tag=1,storage.className=c,proxy.enabled=true")
+			"--set", "image.repository=r,image.tag=1,storage.className=c,archive.url=none,proxy.enabled=true")
 		_, text, _ := strings.Cut(manifest, "holdfast/config: |\n")
 		text, _, _ = strings.Cut(text, "    spec:")
 		p, err := config.ParseProxy("proxy.yaml", []byte(text))

@@ -81,7 +81,11 @@ func (r *release) helm(verb, values string, flags ...string) string {
 
 func (r *release) helmArgs(verb, values string, flags ...string) []string {
 	repository, tag, _ := strings.Cut(r.image, ":")
-	return append([]string{verb, r.name, r.chart, "-n", r.namespace, "--timeout", patience.String(), "-f", valuesFile(r.t, baseValues),
+	base := baseValues
+	if r.chart == chartDir { // released charts know no such value
+		base += "archive: {url: none}\n"
+	}
+	return append([]string{verb, r.name, r.chart, "-n", r.namespace, "--timeout", patience.String(), "-f", valuesFile(r.t, base),
 		"-f", valuesFile(r.t, values), "--set-string", "image.repository=" + repository + ",image.tag=" + tag}, flags...)
 }
 

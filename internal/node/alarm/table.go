@@ -140,9 +140,11 @@ var table = map[string]Rule{
 	"commits-in-doubt": warning("Commits are missing if a disk was restored from an image.", "If one was, follow docs/cluster/images.md. Then run `holdfast acknowledge commits-in-doubt`.").aboutData(),
 	"data-set-aside":   critical("This member has commits that the cluster lacks. They are in the directory that the text names.", "Copy out what you need, then remove that directory.").aboutData(),
 
-	"start-failed":     warning(oneCopyLess, "Fix the error in the text. If you edit node.yaml, run `holdfast config reload`. The agent retries.").causedBy("disk", "config-invalid", "data-directory"),
-	"config-invalid":   warning("Postgres or its agent would not come back from a restart.", "Fix what the text names before the next restart or reboot.").causedBy("disk", "data-directory"),
-	"reload-rejected":  warning("Changed settings or client rules are not in force.", "Look at the error column of pg_file_settings and pg_hba_file_rules.").causedBy("config-invalid"),
+	"start-failed":    warning(oneCopyLess, "Fix the error in the text. If you edit node.yaml, run `holdfast config reload`. The agent retries.").causedBy("disk", "config-invalid", "data-directory"),
+	"config-invalid":  warning("Postgres or its agent would not come back from a restart.", "Fix what the text names before the next restart or reboot.").causedBy("disk", "data-directory"),
+	"reload-rejected": warning("Changed settings or client rules are not in force.", "Look at the error column of pg_file_settings and pg_hba_file_rules.").causedBy("config-invalid"),
+	// An upgrade by hand installs the packages on every host before it restarts any.
+	"server-replaced":  warning("Functions and triggers can fail in new sessions, and the new release's fixes are not in force.", "Run `holdfast restart --rolling`.").after(15 * time.Minute),
 	"limits-inherited": warning("The next restart lowers a limit.", "Keep the value with `holdfast config set`, or run `holdfast restart`."),
 	"data-directory":   warning("A restart, rewind or clone of this member could fail.", "Fix the path that the text names.").causedBy("disk", "disk-space"),
 	"disk": critical("This member cannot write.", "Free space, but never in pg_wal, or enlarge the disk. If the disk is fine, Postgres hangs: restart it.").causedBy("disk-space", "pages-damaged").
@@ -178,8 +180,10 @@ var table = map[string]Rule{
 	"hook-failed":      critical("Clients may still be sent to a former primary.", "Fix the error in the text. The agent retries."),
 	"service-update":   critical("The Services may lead to a former primary.", "Restore the Kubernetes API server or the chart's Role."),
 	"notify-secret":    warning("Alarms may reach nobody.", "Correct the Secret. The pods apply it within about a minute.").global(),
-	"secret-missing":   warning("No pod can restart.", "Create the Secret again from a running pod's files, as the text says.").global(),
-	"app-role":         warning("The application may be unable to log in.", readText).global().causedBy(NoMajority, NoWrites),
+	"values-pending": warning("The release's mode or k is not in force.", "Fix the cause that the text names, or set the value back. The primary retries.").global().
+		causedBy(NoMajority, MemberDown, StandbyDown, "service-update"),
+	"secret-missing": warning("No pod can restart.", "Create the Secret again from a running pod's files, as the text says.").global(),
+	"app-role":       warning("The application may be unable to log in.", readText).global().causedBy(NoMajority, NoWrites),
 
 	// A bulk load can keep the uploads behind for a while.
 	"archive-failing": warning(noRestore, "Fix the cause that the text names. If it names none, check the network, the archive's storage and its credentials.").global().blocks(restore).

@@ -15,6 +15,7 @@ var (
 	AlarmServiceUpdate = alarm.Define("service-update")
 	AlarmAppRole       = alarm.Define("app-role")
 	AlarmSecretMissing = alarm.Define("secret-missing")
+	AlarmValuesPending = alarm.Define("values-pending")
 	AlarmNotifySecret  = alarm.Define("notify-secret")
 )
 
@@ -57,6 +58,8 @@ type Control interface {
 	Alarms() *alarm.Board
 	// Reload does what `holdfast config reload` does.
 	Reload(ctx context.Context) error
+	// SetReplication does what `holdfast cluster set` does. Zero values stay as they are.
+	SetReplication(ctx context.Context, mode string, k int) error
 	// EnsureApp calls instance.Instance.EnsureApp. This node must be the primary.
 	EnsureApp(ctx context.Context, app databases.App) error
 }

@@ -163,6 +163,7 @@ func (p *platform) Run(ctx context.Context, agent orchestrator.Control) {
 	work.Go(func() { p.followNotify(ctx, agent) })
 	work.Go(func() { p.watchMounts(ctx, agent) })
 	work.Go(func() { p.keepReplicas(ctx, agent) })
+	work.Go(func() { p.followReplication(ctx, agent) })
 	for suffix := range generatedKeys {
 		work.Go(func() { p.keepCredential(ctx, suffix) })
 	}

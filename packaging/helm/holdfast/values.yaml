@@ -17,10 +17,11 @@ replicas: 3
 # The chart refuses to restart pods while the cluster has none to spare. This overrides that.
 upgradeWhileDegraded: false
 
-# Each commit waits for k standbys. Without them, "preferred" degrades to asynchronous and
-# "required" blocks commits. After the installation, use `holdfast cluster set`.
-mode: preferred
-k: 1
+# Each commit waits for k standbys. Without them, "required" blocks commits, and "preferred"
+# degrades to asynchronous. A new cluster has k = 1, and is required if replicas is at least k + 2.
+# An upgrade applies a value that you have changed. "" and 0 leave the cluster as it is.
+mode: ""
+k: 0
 
 # As in node.yaml; see docs/reference/configuration.md.
 profile: default
@@ -60,6 +61,7 @@ ca:
   existingSecret: "" # with tls.crt and an ECDSA tls.key
 
 # The archive section of node.yaml, such as {url: "s3://backups/pg", endpoint: "https://..."}.
+# An installation needs it, or {url: none} for a cluster without backups.
 # A new cluster gets full_every: 7d and verify_every: 7d, unless you set those keys.
 archive: {}
 # The from_archive section of node.yaml: a new cluster restores it.

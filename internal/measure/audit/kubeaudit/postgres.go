@@ -216,6 +216,7 @@ func (k checker) holdfastWorkload(w workload, c container) database {
 
 // holdfastDatabase reads the keys that the chart's values share with node.yaml.
 func holdfastDatabase(config tree, replicas int) database {
-	return database{runBy: "holdfast", instances: replicas, hostKnown: true, archived: text(config, "archive", "url") != "", endpoint: text(config, "archive", "endpoint"),
+	url := text(config, "archive", "url")
+	return database{runBy: "holdfast", instances: replicas, hostKnown: true, archived: url != "" && url != "none", endpoint: text(config, "archive", "endpoint"),
 		addBackup: "Set archive.url in the chart's values to a bucket in another location."}
 }

@@ -40,12 +40,30 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[A-Za-z]*$" .)) | printf "%.0f" -}}
 {{- end -}}
 
+{{/* Not empty if the cluster has backups. */}}
+{{- define "holdfast.hasArchive" -}}
+{{- if ne ((.Values.archive).url | default "none") "none" }}archive{{ end -}}
+{{- end -}}
+
+{{/* The mode and k of a bootstrap, as JSON. A later value reaches the agents through the -rw Service. */}}
+{{- define "holdfast.firstReplication" -}}
+{{- $first := dict -}}
+{{- with include "holdfast.liveConfig" . | fromYaml -}}
+{{- $first = pick . "mode" "k" -}}
+{{- else -}}
+{{- range $key, $value := pick .Values "mode" "k" }}{{ if $value }}{{ $_ := set $first $key $value }}{{ end }}{{ end -}}
+{{- /* The first pod chooses the default by the three pods that bootstrap. With k = 2, it is the fourth that counts. */ -}}
+{{- if and (not .Values.mode) (not .Values.fromArchive) (eq (int .Values.k) 2) (ge (int .Values.replicas) 4) }}{{ $_ := set $first "mode" "required" }}{{ end -}}
+{{- end -}}
+{{- toJson $first -}}
+{{- end -}}
+
 {{/* Each pod adds cluster, node, listen and members. */}}
 {{- define "holdfast.config" -}}
 state: /var/lib/holdfast/state
 run: /run/holdfast/agent
 identity: /run/holdfast/identity
-{{ pick .Values "profile" "mode" "k" "timing" | toYaml }}
+{{ merge (pick .Values "profile" "timing") (include "holdfast.firstReplication" . | fromJson) | toYaml }}
 {{- with .Values.replay }}
 replay: {{ toJson . }}
 {{- end }}
@@ -61,7 +79,7 @@ postgres:
     key: /etc/holdfast/server/tls.key
     ca: /etc/holdfast/server/ca.crt
   {{- end }}
-{{- with .Values.archive }}
+{{- with and (include "holdfast.hasArchive" .) .Values.archive }}
 {{- /* A new cluster verifies its backups. One that runs without verify_every stays as it is. */}}
 {{- $running := include "holdfast.liveConfig" $ | fromYaml }}
 {{- $unchanged := and $running.archive (not (dig "archive" "verify_every" "" $running)) }}

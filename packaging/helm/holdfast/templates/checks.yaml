@@ -12,6 +12,9 @@
 {{- if and (eq .Values.mode "required") (eq $replicas 1) }}
 {{- fail "mode: required blocks every commit without a standby; with replicas: 1, use preferred" }}
 {{- end }}
+{{- if and .Release.IsInstall (not (.Values.archive).url) }}
+{{- fail "archive.url: a cluster needs an archive for its backups; set it to s3://bucket/prefix. To run without backups, set it to none" }}
+{{- end }}
 
 {{- /* A pod that has left the cluster is not ready. */}}
 {{- range untilStep $replicas $liveReplicas 1 }}

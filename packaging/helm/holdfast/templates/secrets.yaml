@@ -37,7 +37,14 @@ data: {{- toYaml $data | nindent 2 }}
 {{- $pods = append $pods (printf "%s-%d.%s-pods.%s.svc:5432" $name . $name $namespace) }}
 {{- end }}
 {{- $login := printf "postgresql://%s:%s@" $app.user $escaped }}
-{{- $options := printf "/%s?sslmode=require&connect_timeout=2" $app.database }}
+{{- /* Channel binding needs a SCRAM login and a recent driver, so the strings of an earlier chart stay without it. */}}
+{{- $binds := or (not $live) (dig "data" "uri" "" $live | b64dec | contains "channel_binding=") }}
+{{- range .Values.postgres.hba }}
+{{- if and (regexMatch "^\\s*host" .) (not (regexMatch "\\s(scram-sha-256|md5|reject)(\\s|$)" .)) }}{{ $binds = false }}{{ end }}
+{{- end }}
+{{- $tls := ternary "sslmode=require&channel_binding=require" "sslmode=require" $binds }}
+{{- $jdbcTLS := ternary "sslmode=require&channelBinding=require" "sslmode=require" $binds }}
+{{- $options := printf "/%s?%s&connect_timeout=2" $app.database $tls }}
 ---
 apiVersion: v1
 kind: Secret
@@ -56,17 +63,18 @@ data:
   uri: {{ print $login $host ":5432" $options "&target_session_attrs=read-write" | b64enc }}
   ro-uri: {{ print $login $name "-ro." $namespace ".svc:" ((.Values.service.ro).port | default 5432 | toString) $options | b64enc }}
   multihost-uri: {{ print $login (join "," $pods) $options "&target_session_attrs=read-write" | b64enc }}
-  jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=2&tcpKeepAlive=true&targetServerType=primary&hostRecheckSeconds=1" $host $app.database $app.user $escaped | b64enc }}
+  jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&%s&connectTimeout=2&tcpKeepAlive=true&targetServerType=primary&hostRecheckSeconds=1" $host $app.database $app.user $escaped $jdbcTLS | b64enc }}
   node-uri: {{ print $login $host ":5432/" $app.database "?sslmode=no-verify" | b64enc }}
   asyncpg-uri: {{ print $login $host ":5432/" $app.database "?sslmode=require" | b64enc }}
   {{- if (.Values.proxy).enabled }}
   {{- $proxy := printf "%s-proxy.%s.svc" $name $namespace }}
   proxy-host: {{ b64enc $proxy }}
   {{- range $key, $port := dict "proxy-uri" 5432 "proxy-direct-uri" 5433 "proxy-ro-uri" 5434 }}
-  {{ $key }}: {{ printf "%s%s:%d/%s?sslmode=require" $login $proxy $port $app.database | b64enc }}
+  {{ $key }}: {{ printf "%s%s:%d/%s?%s" $login $proxy $port $app.database $tls | b64enc }}
   {{- end }}
   proxy-node-uri: {{ print $login $proxy ":5432/" $app.database "?sslmode=no-verify" | b64enc }}
-  proxy-jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require" $proxy $app.database $app.user $escaped | b64enc }}
+  proxy-asyncpg-uri: {{ print $login $proxy ":5432/" $app.database "?sslmode=require" | b64enc }}
+  proxy-jdbc-uri: {{ printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&%s" $proxy $app.database $app.user $escaped $jdbcTLS | b64enc }}
   {{- end }}
 {{- end }}
 

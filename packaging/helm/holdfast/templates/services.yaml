@@ -24,6 +24,10 @@ spec:
 {{- $annotations := deepCopy ($service.annotations | default dict) }}
 {{- /* An empty first pod reads this. In the pod's template, it would restart the pod when the cluster grows. */}}
 {{- if and (eq $suffix "rw") (eq (int $.Values.replicas) 1) }}{{ $_ := set $annotations "holdfast/single" "true" }}{{ end }}
+{{- /* The primary applies these when they change. */}}
+{{- range $key, $value := pick $.Values "mode" "k" }}
+{{- if and (eq $suffix "rw") $value }}{{ $_ := set $annotations (print "holdfast/" $key) (toString $value) }}{{ end }}
+{{- end }}
 ---
 # No selector: the primary writes the EndpointSlice, without waiting for a kubelet or a controller.
 apiVersion: v1

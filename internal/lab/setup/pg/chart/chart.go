@@ -23,6 +23,8 @@ import (
 // superuser, without TLS.
 const values = `{
 	"storage": {"className": %q, "size": %q},
+	"mode": "preferred",
+	"archive": {"url": "none"},
 	"resources": {"requests": {"cpu": "0", "memory": "0"}},
 	"app": {"user": "postgres", "database": "postgres"},
 	"postgres": {
