@@ -39,7 +39,7 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 		Example: "  holdfast cluster deploy orders --ssh-user root\n  holdfast cluster deploy orders --extension pgvector\n  holdfast cluster deploy orders --upgrade --reboot\n  holdfast cluster deploy orders --ssh a=admin@db1 --ssh b=admin@db2 --ssh c=admin@db3 --dry-run",
 		Args:    wantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Dir = args[0]
+			o.Dir, o.DatabaseGiven = args[0], cmd.Flags().Changed("database")
 			return o.run(cmd.Context(), env)
 		},
 	}
@@ -56,10 +56,10 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
 	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: 18)")
 	f.StringSliceVar(&o.Extensions, "extension", nil, "install the package postgresql-MAJOR-`NAME` on every host, such as pgvector; DIR remembers it for hosts added later")
-	f.StringVar(&o.Database, "database", "app", "role and database to create if the cluster has no database yet")
+	f.StringVar(&o.Database, "database", "app", "role and database to create; without this flag, only in a cluster that has no database yet")
 	f.StringVar(&o.notify, "notify", "", notifyFileUsage+"; it is set on running nodes too, and tested")
 	f.DurationVar(&o.Timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it, and after each step of an upgrade")
-	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and list the changes without making them")
+	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and their access to the archive, and list the changes without making them")
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -112,6 +112,9 @@ func (o clusterDeploy) run(ctx context.Context, env Env) (err error) {
 	o.Progress("checking the hosts")
 	plan, err := d.Check(ctx)
 	report := deployReport{Changes: append([]string{}, plan...)}
+	if err == nil && o.dryRun {
+		err = d.CheckArchives(ctx)
+	}
 	if err == nil && !o.dryRun {
 		if err = d.Apply(ctx); err == nil {
 			ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %s", o.Timeout))
@@ -151,7 +154,10 @@ func (r deployReport) text(dryRun bool) string {
 	if len(r.Changes) == 0 {
 		text += " The hosts needed no change."
 	}
-	text += "\n\n  " + r.DSN + "\n\n"
+	text += "\n\n"
+	if r.DSN != "" {
+		text += "  " + r.DSN + "\n\n"
+	}
 	if r.PasswordFile != "" {
 		text += "The password is in " + r.PasswordFile + "; psql reads it if you set PGPASSFILE to that path.\n"
 	}

@@ -62,7 +62,24 @@ func newNodeCmd(env Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
 	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
-	cmd.AddCommand(newNodeStopCmd(env), newNodePodCmd(env))
+	cmd.AddCommand(newNodeStopCmd(env), newNodePodCmd(env), newNodeCheckArchivesCmd(env))
+	return cmd
+}
+
+// newNodeCheckArchivesCmd is for `cluster deploy --dry-run`, on a host that has nothing installed yet.
+func newNodeCheckArchivesCmd(env Env) *cobra.Command {
+	var file string
+	cmd := &cobra.Command{
+		Use: "check-archives --config FILE", Short: "Check that this host can read the archives in node.yaml", Hidden: true, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, err := loadNode(env, file)
+			if err != nil {
+				return err
+			}
+			return node.CheckArchiveAccess(cmd.Context(), c)
+		},
+	}
+	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
 	return cmd
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
@@ -104,6 +105,27 @@ func CheckArchives(ctx context.Context, c *config.Node) error {
 		control.System, _ = strconv.ParseUint(f.Release.System, 10, 64)
 	}
 	return errors.Join(err, backup.Check(ctx, withArchiveName(c), owner, control.System))
+}
+
+// CheckArchiveAccess is the part of CheckArchives that needs no PostgreSQL, for a node that has never run.
+// Its errors name no line, because c comes from a generated file.
+func CheckArchiveAccess(ctx context.Context, c *config.Node) error {
+	c = &config.Node{Cluster: c.Cluster, Node: c.Node, Identity: c.Identity, Members: c.Members, Archive: c.Archive, FromArchive: c.FromArchive}
+	owner, err := lineage.ArchiveOwner(c)
+	if err != nil {
+		return err
+	}
+	if err := backup.Check(ctx, c, owner, 0); err != nil {
+		return err
+	}
+	if c.FromArchive.URL == "" || bootstrap.FirstNode(c) != c.Node {
+		return nil
+	}
+	_, err = backup.SourceDescription(ctx, c.FromArchive)
+	if err == nil || errors.Is(err, archive.ErrNoDescription) {
+		return nil
+	}
+	return fmt.Errorf("from_archive: %w", err)
 }
 
 // CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.

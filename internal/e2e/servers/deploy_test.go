@@ -20,7 +20,7 @@ const (
 func initCluster(t *testing.T, servers []*sshtest.Server, flags ...string) string {
 	t.Helper()
 	dir := t.TempDir() + "/it's orders"
-	args := []string{"cluster", "init", "orders", "--out", dir, "--data", dataDir, "--profile", "patient"}
+	args := []string{"cluster", "init", "orders", "--out", dir, "--data", dataDir, "--profile", "patient", "--archive", "none"}
 	for _, s := range servers {
 		args = append(args, "--node", s.Name+"="+s.Addr)
 	}
@@ -71,6 +71,16 @@ func TestDeploy(t *testing.T) {
 	must(t, s[3].SSH.Upload(t.Context(), first.PasswordFile, "/root/pgpass", 0o600))
 	const psql = `PGPASSFILE=/root/pgpass psql -wAt "$1" -c "$2"`
 	before := s[3].Shell(t, psql, first.DSN, "CREATE TABLE t AS SELECT pg_postmaster_start_time() AS started")
+
+	contains(t, first.DSN, "channel_binding=require")
+	contains(t, s[3].Shell(t, psql+" 2>&1 || true", strings.Replace(first.DSN, "sslmode=require&channel_binding=require", "sslmode=disable", 1), "SELECT"), "no encryption")
+	contains(t, s[0].Shell(t, "holdfast status"), "mode required")
+
+	withFeeds := append(slices.Clone(args), "--database", "feeds")
+	contains(t, holdfast(t, 0, append([]string{"cluster", "deploy", "--dry-run"}, withFeeds...)...), "create the role and database feeds")
+	feeds := deploy(t, withFeeds...)
+	must(t, s[3].SSH.Upload(t.Context(), feeds.PasswordFile, "/root/feeds", 0o600))
+	contains(t, s[3].Shell(t, `PGPASSFILE=/root/feeds psql -wAt "$1" -c 'SELECT current_database()'`, feeds.DSN), "feeds")
 
 	must(t, os.WriteFile(file, append(good, "# edited\n"...), 0o600))
 	if again := deploy(t, args...); len(again.Changes) > 0 || len(again.Warnings) != 1 || again.DSN != first.DSN {

@@ -40,6 +40,18 @@ func TestDeployWithBackups(t *testing.T) {
 	must(t, os.WriteFile(token, []byte("0123456789abcdef"), 0o644))
 	nameToken(token)
 	credentials("wrong")
+	dryRun := func(code int, dir string) string {
+		// As root, because sudo would drop the variable that keeps the SDK from asking for an instance role.
+		s[0].Shell(t, `test "$AWS_EC2_METADATA_DISABLED" = true`)
+		out := holdfast(t, code, "cluster", "deploy", dir, "--dry-run", "--ssh-config", network.Config)
+		s[0].Shell(t, `test ! -e /etc/holdfast; test -z "$(find /var/cache -name 'holdfast-check-*')"`)
+		return out
+	}
+	contains(t, dryRun(4, dir), "s3://backups/pg/orders", "SignatureDoesNotMatch")
+	contains(t, dryRun(4, initCluster(t, s[:3], "--archive", "s3://backups/pg", "--archive-endpoint", "http://"+s[3].Addr+":9000")), "no S3 credentials")
+	credentials(s3test.SecretKey)
+	contains(t, dryRun(0, dir), "Checks passed")
+	credentials("wrong")
 	contains(t, fails(4), "no agent was started")
 	credentials(s3test.SecretKey)
 	if d := deploy(t, args...); d.Archive != "s3://backups/pg/orders" || len(d.Warnings) > 0 {

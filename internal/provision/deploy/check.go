@@ -48,7 +48,7 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 			d.warn("%s runs %s and %s runs %s; different collations can break text indexes after a failover", first.Name, first.found.OS, n.Name, n.found.OS)
 		}
 	}
-	return plan, nil
+	return append(plan, d.planDatabase(ctx)...), nil
 }
 
 func (d *Deployment) inspect(ctx context.Context) error {

@@ -46,6 +46,8 @@ type Options struct {
 	AcceptLoss bool            // with Upgrade, switch over although that empties unlogged tables or loses logical slots
 	Timeout    time.Duration   // for each wait of an upgrade
 	Progress   func(text string)
+
+	DatabaseGiven bool // create Database even beside other databases
 }
 
 // ErrRefused is wrapped by the errors of safety checks.

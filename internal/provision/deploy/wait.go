@@ -25,8 +25,8 @@ type Result struct {
 // failoverGrace is how long streaming standbys get to become synchronous.
 const failoverGrace = 15 * time.Second
 
-// Wait returns when the cluster accepts writes and every node has joined. It gives
-// a cluster without databases its first one.
+// Wait returns when the cluster accepts writes and every node has joined. It creates
+// the application's database.
 func (d *Deployment) Wait(ctx context.Context) (Result, error) {
 	var waiting string
 	// Each poll is an ssh login, so a long clone is polled less often.
@@ -59,22 +59,23 @@ func (d *Deployment) Wait(ctx context.Context) (Result, error) {
 
 func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error) {
 	r = Result{Cluster: s.Cluster, Primary: s.Primary}
-	o := dsn.Options{User: d.Database, Database: d.Database}
+	app, err := d.ensureDatabase(ctx, s.Primary)
+	if err != nil {
+		return r, fmt.Errorf("set up the database %s: %w", d.Database, err)
+	}
+	o := dsn.Options{User: app.Role, Database: app.Database, ChannelBinding: app.SCRAM}
 	for _, m := range s.Members {
 		if m.Postgres != "" {
 			o.Hosts = append(o.Hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == "reader", Primary: m.Node == s.Primary})
 		}
 	}
-	if r.DSN, err = dsn.String(dsn.Libpq, o); err != nil {
-		return r, err
-	}
-	if i := slices.IndexFunc(d.nodes, func(n *node) bool { return n.Name == s.Primary }); i >= 0 {
-		if err := d.createDatabase(ctx, d.nodes[i]); err != nil {
-			return r, fmt.Errorf("create the database %s: %w", d.Database, err)
+	if app.Database != "" {
+		if r.DSN, err = dsn.String(dsn.Libpq, o); err != nil {
+			return r, err
 		}
 	}
-	if _, err := d.savedPassword(); err == nil {
-		r.PasswordFile = d.passwordFile()
+	if _, err := d.savedPassword(app.Role); err == nil {
+		r.PasswordFile = d.passwordFile(app.Role)
 	}
 	if s.Archive.URL != "" {
 		s = d.awaitBackup(ctx, s)
