@@ -99,7 +99,8 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
-		Restored: func() *restored.Copy { return a.rollback.Restored() },
+		Restored:       func() *restored.Copy { return a.rollback.Restored() },
+		PostgresUpdate: a.host.updates.Waiting,
 	})
 	a.reload.notify = a.status.Notifications
 	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })

@@ -25,10 +25,12 @@ type hostServices struct {
 	certs *certwatch.Watcher
 	disks *diskusage.Monitor
 	hook  *rolehook.Runner
+
+	updates aptguard.Updates
 }
 
 func newHostServices(p *process.Process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
-	return &hostServices{p, certwatch.New(p.Config, identity, inst, p.Alarms, p.Log), newDiskMonitor(p, inst), rolehook.New(p.Config, p.Alarms, p.Log)}
+	return &hostServices{Process: p, certs: certwatch.New(p.Config, identity, inst, p.Alarms, p.Log), disks: newDiskMonitor(p, inst), hook: rolehook.New(p.Config, p.Alarms, p.Log)}
 }
 
 func (h *hostServices) run(ctx context.Context) {
@@ -36,16 +38,17 @@ func (h *hostServices) run(ctx context.Context) {
 	h.Work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
 	go setaside.Watch(ctx, h.Process)
-	go h.protectPackages()
+	go h.protectPackages(ctx)
 }
 
-func (h *hostServices) protectPackages() {
+func (h *hostServices) protectPackages(ctx context.Context) {
 	if os.Geteuid() != 0 || h.Member.Witness || !aptguard.Applies(h.Config.Identity, h.Options.BinDir) {
 		return
 	}
 	if err := aptguard.Protect("/"); err != nil {
-		h.Log.Warn("cannot protect PostgreSQL from apt autoremove; run `apt-mark manual` on its packages", "err", err)
+		h.Log.Warn("cannot protect PostgreSQL from apt autoremove and unattended upgrades; see docs/reference/cluster.md", "err", err)
 	}
+	h.updates.Watch(ctx, "/", h.Options.BinDir, h.Log)
 }
 
 // reload changes nothing if it returns an error.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -108,5 +109,36 @@ func TestRollingMinorUpgrade(t *testing.T) {
 		if now := n.Exec("postgres", "SHOW server_version_num"); now <= before {
 			t.Errorf("%s runs %s after an upgrade from %s", n.Name, now, before)
 		}
+	}
+}
+
+// TestReplacedServer installs the same version again, as a distribution's own fix does.
+func TestReplacedServer(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := clustertest.New(t, clustertest.Options{Nodes: []string{"a"}})
+	// Postgres finds its other directories relative to its program.
+	const copyServer = `mkdir -p "$2$1" && cp -s "$1"/* "$2$1" && cp --remove-destination "$1/postgres" "$1/initdb" "$2$1"
+for dir in $("$1/pg_config" --sharedir --pkglibdir); do mkdir -p "$2${dir%/*}" && ln -s "$dir" "$2$dir"; done`
+	const replaceServer = `cp "$1/postgres" "$2$1/new" && mv "$2$1/new" "$2$1/postgres"`
+	run := func(script string) {
+		if out, err := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", c.BinDir, c.Dir).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	run(copyServer)
+	a := c.Node("a")
+	a.EditConfig(strings.NewReplacer(c.BinDir, c.Dir+c.BinDir).Replace)
+	c.Bootstrap()
+	alarmed := func(s api.Status) bool {
+		return strings.Contains(s.Members[0].Alarms["server-replaced"], "restart --rolling")
+	}
+	if alarmed(c.AwaitHealthy()) {
+		t.Fatal("a new server has the alarm")
+	}
+	run(replaceServer)
+	c.Await("the alarm", alarmed)
+	expectOutput(t, a, 0, "Restarting primary a", "restart", "--rolling", "--pending")
+	if alarmed(c.AwaitHealthy()) {
+		t.Error("the alarm outlasts the restart")
 	}
 }

@@ -86,6 +86,46 @@ func TestDeployUpgrade(t *testing.T) {
 	load.verify(t)
 }
 
+// TestMinorReleaseInTheDefaultMode follows a release from apt's lists to the running servers.
+func TestMinorReleaseInTheDefaultMode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	network := sshtest.NewDebian(t)
+	s := network.Servers(t, "", "a", "b", "c", "web")
+	members, a, c, web := s[:3], s[0], s[2], s[3]
+	args := []string{initCluster(t, members), "--ssh-config", network.Config, "--timeout", "3m"}
+	before := deploy(t, args...)
+	contains(t, a.Shell(t, "holdfast status; apt-config dump Unattended-Upgrade::Package-Blacklist"), "mode required", "postgresql-[0-9]+$")
+	must(t, web.SSH.Upload(t.Context(), network.Binary, "/usr/bin/holdfast", 0o755))
+	must(t, web.SSH.Upload(t.Context(), "../../../packaging/holdfast-proxy@.service", "/etc/systemd/system/holdfast-proxy@.service", 0o644))
+	startProxy(t, a, web)
+	load := startLoad(t, web, before)
+	for _, m := range members {
+		m.AddSuite(t, "security")
+	}
+	awaitOutput(t, a, "holdfast status --json", "waits on a, b, c")
+
+	args = append(args, "--upgrade")
+	command := append([]string{"cluster", "deploy"}, args...)
+	must(t, c.Off(t.Context()))
+	awaitOutput(t, a, "holdfast status --json", "waits on a, b, and")
+	contains(t, holdfast(t, 4, command...), "no host was changed", "c is down")
+	contains(t, holdfast(t, 4, append(command, "--only", "a,b", "--timeout", "3s")...), "no host was changed", "the agent of c")
+	must(t, c.On(t.Context()))
+	awaitReady(t, a)
+
+	c.Shell(t, aptGet+"install postgresql-17")
+	awaitOutput(t, a, "holdfast status --json", "server-replaced")
+	if d := deploy(t, args...); len(d.Warnings) > 0 {
+		t.Errorf("the upgrade warns of %q", d.Warnings)
+	}
+	requireCurrent(t, members, "/usr/local/bin/holdfast")
+	eventually(t, "a status without the release", func(ctx context.Context) bool {
+		status, err := a.SSH.Script(ctx, "holdfast status --json")
+		return err == nil && !strings.Contains(status, "waits on") && !strings.Contains(status, "server-replaced")
+	})
+	load.verify(t)
+}
+
 // requireCurrent checks the programs that each member runs, and the protection of its packages.
 func requireCurrent(t *testing.T, members []*sshtest.Server, program string) {
 	t.Helper()

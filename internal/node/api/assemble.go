@@ -84,6 +84,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.warnOfOldAgents()
 	s.describeRules(answers)
 	s.describeEdits(answers)
+	s.describeUpdates(answers)
 	s.describeNotifications(answers)
 	s.Failovers = MergeFailovers(answers)
 	return s

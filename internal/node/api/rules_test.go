@@ -35,3 +35,11 @@ func TestOrderOfRules(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitingMinorRelease(t *testing.T) {
+	var s Status
+	s.describeUpdates([]*Local{{Node: "a", PostgresUpdate: "17.10-1"}, nil, {Node: "b"}, {Node: "c", PostgresUpdate: "17.10-1"}})
+	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "17.10-1 waits on a, c") || !strings.Contains(s.Warnings[0], "deploy --upgrade") {
+		t.Errorf("the warnings are %q", s.Warnings)
+	}
+}

@@ -73,6 +73,7 @@ type Local struct {
 
 	PendingReload       bool     `json:"pending_reload,omitempty"`        // its node.yaml has valid settings or rules that are not in force
 	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply
+	PostgresUpdate      string   `json:"postgres_update,omitempty"`       // a newer version of the server's package that its apt knows
 
 	Pages *pagecheck.Status `json:"pages,omitempty"`
 

@@ -50,6 +50,7 @@ type Sources struct {
 	Unlogged          func() []string
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
+	PostgresUpdate    func() string         // see api.Local
 	Restored          func() *restored.Copy // the copy that a rollback may elect
 	Flushing          func() bool           // a restartpoint for a major upgrade is running
 	RecoveryAbandoned func() string         // why the last recovery was rolled back
@@ -92,6 +93,7 @@ func (r *Reporter) Local() api.Local {
 	}
 	if l.PendingReload, l.PendingAgentRestart = r.sources.PendingEdits(); r.inst != nil {
 		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
+		l.PostgresUpdate = r.sources.PostgresUpdate()
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Unlogged = r.sources.Unlogged()

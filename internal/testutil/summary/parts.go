@@ -30,7 +30,7 @@ var parts = map[string]part{
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
 		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
 		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
-		{"maintenance", in("e2e/ops", `MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade NodeStopWaitsForARestartingAgent NodeStopSaysWhatIsLeft
+		{"maintenance", in("e2e/ops", `MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade ReplacedServer NodeStopWaitsForARestartingAgent NodeStopSaysWhatIsLeft
 			RenewalServerCertificateAndHook`)},
 		{"older directories", in("e2e/ops", "LateMount")},
 		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
@@ -59,6 +59,7 @@ var parts = map[string]part{
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent")},
+		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
@@ -134,6 +135,7 @@ var parts = map[string]part{
 
 	"chart": {parallel: 1, guards: []guard{
 		{"the chart", in("e2e/chart", "Install Upgrade PowerOff PodWithoutControlPlane AllVolumesLost ClusterRollback InvalidValues PoolValues")},
+		{"the chart's defaults", in("e2e/chart", "RenderedDefaults ModeFollowsChangedValues")},
 		{"the chart's revisions", in("e2e/chart", `RollbackKeepsMembersAndCredentials PasswordOutlivesItsSecret TemplateAppliedAgain RollbackOfAStuckRollout
 			UpgradeFromTheReleasedChart`)},
 		{"the chart's first week", in("e2e/chart", "DriversReadTheSecret InitSQL LowerLimitAndLargerVolumes")},
@@ -143,6 +145,6 @@ var parts = map[string]part{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
 		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
-		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade")},
+		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade MinorReleaseInTheDefaultMode")},
 	}},
 }

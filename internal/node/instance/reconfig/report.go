@@ -4,6 +4,7 @@ package reconfig
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/access"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -30,7 +32,7 @@ import (
 // SettingsStatus is what `status` shows of a running server's configuration.
 type SettingsStatus struct {
 	PostgresVersion string   `json:"postgres_version,omitempty"`
-	PendingVersion  string   `json:"pending_postgres_version,omitempty"` // installed, if it differs
+	PendingVersion  string   `json:"pending_postgres_version,omitempty"` // installed, if it differs or has replaced the running program
 	PendingRestart  []string `json:"pending_restart,omitempty"`
 	Overridden      []string `json:"overridden_settings,omitempty"` // cluster-wide, but ALTER SYSTEM wins
 }
@@ -135,6 +137,7 @@ func (sr *Manager) report(ctx context.Context) SettingsReport {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
 	s, r := sr.postmaster.Current(), sr.fromFiles()
+	replaced := sr.checkProgram(s) // before the login, which a mix of two releases can fail
 	var all []settingRow
 	err := sr.sessions.WithNew(ctx, func(c *pgx.Conn) error {
 		rows, err := c.Query(ctx, settingsSQL)
@@ -170,13 +173,35 @@ func (sr *Manager) report(ctx context.Context) SettingsReport {
 	if major, _, found := strings.Cut(running, "rc"); found && !strings.Contains(major, ".") { // a release candidate counts as minor release 0
 		running = major + ".0"
 	}
-	if v := sr.installedVersion(ctx); !strings.HasPrefix(running+"-", v+"-") { // vendors add suffixes
+	if v := sr.installedVersion(ctx); replaced || !strings.HasPrefix(running+"-", v+"-") { // vendors add suffixes
 		r.PendingVersion = v
 	}
 	sr.mu.Lock()
 	defer sr.mu.Unlock()
 	sr.last, sr.lastOf = r.SettingsStatus, s
 	return r
+}
+
+var alarmServerReplaced = alarm.Define("server-replaced")
+
+// checkProgram reports whether another file has taken the place of the program that s runs, and
+// sets the alarm. s may be nil. A program that is missing has another alarm.
+func (sr *Manager) checkProgram(s *postmaster.Server) (replaced bool) {
+	text := ""
+	if s != nil {
+		running, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.PID)) // empty if it has ended
+		program := filepath.Join(sr.BinDir, "postgres")
+		if strings.HasSuffix(running, " (deleted)") && fileExists(program) {
+			text = program + " was replaced under the running server, whose new sessions may load libraries of another release: run `holdfast restart --rolling`"
+		}
+	}
+	sr.Alarms.Set(alarmServerReplaced, text)
+	return text != ""
+}
+
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 func (sr *Manager) fromFiles() SettingsReport {
