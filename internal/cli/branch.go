@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -81,7 +82,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 				return err
 			}
 			// A branch is how people read the commits of a history that their cluster has left.
-			accepted := append(recovery.accept, string(restore.OtherHistory))
+			accepted := append(slices.Clip(recovery.accept), string(restore.OtherHistory))
 			return refuseLosses(b.Losses, accepted, "Branch "+b.Name+" is kept until you drop it.")
 		},
 	}

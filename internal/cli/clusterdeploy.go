@@ -59,7 +59,7 @@ func newClusterDeployCmd(env Env) *cobra.Command {
 	f.StringVar(&o.Database, "database", "app", "role and database to create; without this flag, only in a cluster that has no database yet")
 	f.StringVar(&o.notify, "notify", "", notifyFileUsage+"; it is set on running nodes too, and tested")
 	f.DurationVar(&o.Timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it, and after each step of an upgrade")
-	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and their access to the archive, and list the changes without making them")
+	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and the archive, and only list the changes")
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
 	return cmd
 }

@@ -20,7 +20,7 @@ func (s *Service) PlanReplay(ctx context.Context, c change.Candidate) (change.Re
 	case settings.URL == "":
 		return change.Replay{}, nil, errors.New("archive.url is not set in its node.yaml")
 	case status.Diverged != nil:
-		return change.Replay{Problem: status.URL + " has another history than the cluster; see docs/cluster/images.md"}, nil, nil
+		return change.Replay{Problem: status.URL + " has another history than the cluster; see docs/cluster/images.md"}, nil, nil //nolint:nilerr // a finding about the archive
 	}
 	x, latest, err := s.listAfter(ctx, settings, c)
 	neverUsed := errors.Is(err, archive.ErrNoArchive) || errors.Is(err, archive.ErrOtherCluster)

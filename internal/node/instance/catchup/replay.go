@@ -156,7 +156,8 @@ func (rp *Replayer) checkRoom(needed int64) error {
 	if err != nil {
 		return fmt.Errorf("check the free space of %s: %w", dir, err)
 	}
-	if needed += diskspace.MinFree; free < needed {
+	needed += diskspace.MinFree
+	if free < needed {
 		return fmt.Errorf("%s needs %d MB of free space for the archived WAL, and has %d MB", dir, needed>>20, free>>20)
 	}
 	return nil

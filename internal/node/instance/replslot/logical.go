@@ -121,8 +121,8 @@ func (ls *logicalSlots) configure(inUse bool, f ServerFacts, physical []memberSl
 
 // LogicalSlots returns a primary's valid logical slots. On a standby it returns those in the primary's
 // inventory that a promotion would lose, and those that it would keep.
-func (m *Manager) LogicalSlots(ctx context.Context) (atRisk, synced []string, err error) {
-	c, err := m.sessions.Connect(ctx)
+func (sm *Manager) LogicalSlots(ctx context.Context) (atRisk, synced []string, err error) {
+	c, err := sm.sessions.Connect(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -132,7 +132,7 @@ func (m *Manager) LogicalSlots(ctx context.Context) (atRisk, synced []string, er
 	if err := c.QueryRow(ctx, "SELECT pg_is_in_recovery(), system_identifier::text FROM pg_control_system()").Scan(&standby, &system); err != nil {
 		return nil, nil, err
 	}
-	slots, err := logical.Slots(ctx, c, m.Major)
+	slots, err := logical.Slots(ctx, c, sm.Major)
 	if err != nil {
 		return nil, nil, err
 	}
