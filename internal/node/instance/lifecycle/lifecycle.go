@@ -193,6 +193,9 @@ func (lc *Lifecycle) launchStandby(ctx context.Context, fits func(wal.Report) er
 	if err := lc.walFiles.RemoveUnusedHistories(rep.History[len(rep.History)-1].Timeline, false); err != nil {
 		return nil, err
 	}
+	if err := lc.walCache.Modify(func() error { return lc.walFiles.EraseTornRecord(rep) }); err != nil {
+		return nil, err
+	}
 	s, err := lc.launch(ctx)
 	if err == nil {
 		lc.PollNow()

@@ -143,3 +143,38 @@ func zeroTail(t *testing.T, data string, rep wal.Report) {
 		t.Fatal(err)
 	}
 }
+
+// The standbys have a record up to the end of a segment, as when their primary could not create the next.
+func TestUnfinishedRecordFillsItsSegment(t *testing.T) {
+	t.Parallel()
+	p := instancetest.NewPeers(t, "a", "b", "c")
+	p.Begin("a", "b", "c")
+	// The record ends in the next segment's first page, which the WAL writer does not flush.
+	const emit = `SELECT (pg_logical_emit_message(true, '', repeat('x', (rest - rest / 8192 * 24 + 2000)::int)) - '0/0')::bigint
+		FROM (SELECT 16777216 - (pg_current_wal_insert_lsn() - '0/0')::bigint % 16777216 AS rest) x`
+	var end cluster.LSN
+	p.Connected("a", emit, func(c *pgx.Conn) error {
+		if _, err := c.Exec(t.Context(), "BEGIN"); err != nil {
+			return err
+		}
+		if err := c.QueryRow(t.Context(), emit).Scan(&end); err != nil {
+			return err
+		}
+		p.Until(func() error {
+			if min(standbyStatus(p, "b").Received, standbyStatus(p, "c").Received) < end-wal.PageSize {
+				return instancetest.ErrNotYet
+			}
+			return nil
+		})
+		instancetest.KillTree(p.All["a"])
+		return nil
+	})
+	elected, _ := p.Recruit("b")
+	if other, _ := p.Recruit("c"); max(elected.End, other.End) >= end {
+		t.Skip("a background process has flushed the rest")
+	}
+	p.Do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 2, Fork: elected.End} })
+	p.All["c"].SetChain([]cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: elected.End}})
+	p.Follow("c", "b", 2)
+	p.CaughtUp("c", "b")
+}

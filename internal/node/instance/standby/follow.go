@@ -210,6 +210,13 @@ func (fo *Follower) checkRunningNotDiverged(ctx context.Context, next string) er
 	if err != nil {
 		return err
 	}
+	awaitsNextSegment := x.Received > rep.End && uint64(x.Received)%rep.SegSize == 0
+	if awaitsNextSegment { // for the rest of a record; only a start makes it read the record again
+		fo.Log.Info("restarting the standby, whose WAL ends inside a record", "received", wal.Text(x.Received))
+		if err := fo.postmaster.Terminate(ctx, 0); err != nil {
+			return err
+		}
+	}
 	return fo.walFiles.CheckNotDiverged(rep)
 }
 
