@@ -17,8 +17,8 @@ var instanceParts = []string{
 	"pgconf", "certs", "postmaster", "access", "session", "observed", "peer",
 	"datadir", "localwal", "staging",
 	"lifecycle", "syncrep", "replslot", "catchup", "standby", "rebuild",
-	"startcheck", "databases", "reconfig", "conversion",
-	"maintainer", "checker", "monitor", "hostload", "probe",
+	"startcheck", "databases", "reconfig", "conversion", "shrink",
+	"maintainer", "reserve", "checker", "monitor", "hostload", "probe",
 }
 
 // instanceLibraries import no part.

@@ -77,7 +77,7 @@ func newRoot(env Env) *cobra.Command {
 		newWALRestoreCmd(env), newNodeGuardCmd(env), newNodeBackupCmd(env),
 		newNodeCmd(env), newClusterCmd(env), newStatusCmd(env),
 		newDSNCmd(env), newConfigCmd(env), newCertCmd(env),
-		newImportCmd(env), newUpgradeCmd(env), newPagesCmd(env), newNotifyCmd(env), newProxyCmd(env),
+		newImportCmd(env), newUpgradeCmd(env), newPagesCmd(env), newDiskCmd(env), newNotifyCmd(env), newProxyCmd(env),
 	)
 	root.AddCommand(adminCmds(env)...)
 	root.SetFlagErrorFunc(flagError)

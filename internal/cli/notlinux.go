@@ -53,6 +53,7 @@ func newImportCmd(Env) *cobra.Command          { return linuxOnly("import") }
 func newUpgradeCmd(Env) *cobra.Command         { return linuxOnly("upgrade") }
 func newNodeCmd(Env) *cobra.Command            { return linuxOnly("node") }
 func newNotifyCmd(Env) *cobra.Command          { return linuxOnly("notify") }
+func newDiskCmd(Env) *cobra.Command            { return linuxOnly("disk") }
 func newPagesCmd(Env) *cobra.Command           { return linuxOnly("pages") }
 func newProxyCmd(Env) *cobra.Command           { return linuxOnly("proxy") }
 func newSimdiskCmd(Env) *cobra.Command         { return linuxOnly("simdisk") }

@@ -125,7 +125,8 @@ type Postgres struct {
 	// DiskFull means that writes to tables fail, or are about to, for lack of space or inodes.
 	DiskFull bool `json:"DiskFull,omitempty"`
 	// NoSpace means that nothing is left on the disk of the data directory or the WAL. Even logins fail.
-	NoSpace bool `json:"NoSpace,omitempty"`
+	NoSpace bool  `json:"NoSpace,omitempty"`
+	Space   Space `json:"Space,omitempty"`
 	// NoXIDs means that a primary refuses every write to prevent transaction ID wraparound.
 	NoXIDs bool `json:"NoXIDs,omitempty"`
 	// Problem says why a failover that involves this standby may fail or be slow.

@@ -45,6 +45,7 @@ type Heartbeat struct {
 	HasSuccessor bool `json:"HasSuccessor,omitempty"`
 
 	Pages Pages `json:"Pages,omitzero"`
+	Space Space `json:"Space,omitempty"`
 
 	Unpolled   bool `json:"Unpolled,omitempty"` // its agent has just started, and has yet to hear from Postgres
 	Overloaded bool `json:"Overloaded,omitempty"`

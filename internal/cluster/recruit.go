@@ -129,7 +129,7 @@ func (m *machine) recruitDone(e Done) {
 func (m *machine) makeReport() {
 	m.rec.report = Report{Epoch: m.rec.epoch, Member: m.self(), History: m.pg.History, End: m.pg.End,
 		Replayed: m.pg.Replayed, Replayable: m.pg.Replayable, ControlTimeline: m.pg.ControlTimeline,
-		Promised: m.rec.before, Qualified: m.qualified() && !m.misses(m.rec.before), Headroom: m.pg.Headroom, Priority: m.cfg.Priority, Seen: m.seen}
+		Promised: m.rec.before, Qualified: m.qualified() && !m.misses(m.rec.before), Headroom: m.pg.Headroom && m.pg.Space == SpaceAmple, Priority: m.cfg.Priority, Seen: m.seen}
 	if shown, r := m.shownWAL(), &m.rec.report; shown.SelfPromoted {
 		r.Qualified = r.Qualified && shown.End == r.End
 		r.History, r.End, r.SelfPromoted = shown.History, shown.End, true

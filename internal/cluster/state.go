@@ -89,8 +89,11 @@ type State struct {
 	drainUntil time.Duration // see drain
 	rollbackAt time.Duration // when this process learned that a rollback has elected its copies
 
-	spaceAt   time.Duration // when no disk was full last
-	noSpace   bool          // from Postgres.NoSpace until no disk is full
+	spaceAt time.Duration // when no disk was full last
+	noSpace bool          // from Postgres.NoSpace until no disk is full
+
+	aboveReserveAt time.Duration // when more than the reserve was free last
+
 	hand      handover
 	startBy   time.Duration // until then our Postgres starts by announcement, and nobody need take over
 	voter     voting
@@ -284,6 +287,7 @@ type View struct {
 	Phase        Phase
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
+	Space        SpaceView
 	Alarms       []AlarmKind
 	Marks        uint64 // bits by Mark
 }
@@ -294,6 +298,7 @@ func (s State) View() View {
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Recloning: s.op.id != 0 && s.op.kind == opReclone,
 		Promise: s.promise, Marks: s.marks}
 	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
+	v.Space = (&machine{State: s}).spaceView()
 	v.Unpolled = !s.pgKnown && !s.cfg.Witness
 	v.HandingOver = s.hand.phase != handNone && !s.hand.restart
 	v.Restarting = s.hand.restart || s.restart.turn == TurnTaken

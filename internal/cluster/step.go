@@ -326,7 +326,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
 		Problem: m.ownProblem(), NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
 		Unpolled: !m.pgKnown && !m.cfg.Witness && m.probeOK, Overloaded: m.overloaded(), ListenQueuesFree: m.overloaded() && m.overload.load.ListenQueuesFree,
-		DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain()}
+		Space: m.pg.Space, DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain()}
 }
 
 func (m *machine) sendHeartbeats() {
@@ -424,6 +424,9 @@ func (m *machine) observe(pg Postgres) {
 	}
 	if !m.pg.DiskFull {
 		m.spaceAt = m.now
+	}
+	if m.pg.Space != SpaceReserve {
+		m.aboveReserveAt = m.now
 	}
 	m.noSpace = pg.NoSpace || m.noSpace && pg.DiskFull
 	if m.pgKnown && pg.Upstream != "" && pg.End > m.pg.End {

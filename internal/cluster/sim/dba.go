@@ -9,6 +9,7 @@ var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "break-
 type dbaState struct {
 	dataFull    bool // the WAL still has space
 	cannotStart bool // nor be promoted
+	space       cluster.Space
 }
 
 // applyDBA injects one of dbaFaults, and reports whether what names one.
@@ -25,7 +26,11 @@ func (w *World) applyDBA(what string, n *node) bool {
 			}
 		}
 	case "full-data-disk":
-		n.dba.dataFull = true
+		n.dba.dataFull, n.dba.space = true, cluster.SpaceReserve
+	case "low-space":
+		n.dba.space = cluster.SpaceLow
+	case "reach-reserve":
+		n.dba.space = cluster.SpaceReserve
 	case "break-start":
 		n.dba.cannotStart = true
 	case "damage-page":

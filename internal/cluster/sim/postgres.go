@@ -165,7 +165,7 @@ func (n *node) look() cluster.Postgres {
 	v := cluster.Postgres{Exists: true, Incarnation: p.inc, Made: n.disk.Incarnation, Running: p.running || p.starting, Primary: p.running && p.primary || !p.running && p.primaryD,
 		Foreign: p.foreign, AcceptsClients: p.open, History: hist, End: cluster.LSN(end), Replayed: cluster.LSN(min(p.replayed, end)),
 		Replayable: cluster.LSN(p.replayable(end)), ControlTimeline: p.controlTL,
-		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NoSpace: n.dba.dataFull, NeedsRestart: p.restart,
+		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NoSpace: n.dba.dataFull, Space: n.dba.space, NeedsRestart: p.restart,
 		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone || p.marked, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
 		Slots: slices.Clone(p.slots), SelfPromoted: p.endsSelfPromoted()}
 	if p.restart == cluster.RestartRequired {

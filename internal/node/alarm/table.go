@@ -101,7 +101,7 @@ var table = map[string]Rule{
 		"Start the missing members, or repair the network. Do not promote Postgres by hand. If they are gone for good, follow docs/cluster/disaster-recovery.md.").
 		global().blocks(writes | failover | restore | copies),
 	NoWrites: critical(writesStop, "Run `holdfast status` on a member. It says what the cluster waits for.").global().blocks(writes|failover|restore).
-		causedBy(NoMajority, MemberDown, "disk", "start-failed", "cannot-lead", "no-promotion", "stalled", "logins-fail", "wraparound", "agent-sql", "pages-damaged"),
+		causedBy(NoMajority, MemberDown, "disk", "disk-reserve", "start-failed", "cannot-lead", "no-promotion", "stalled", "logins-fail", "wraparound", "agent-sql", "pages-damaged"),
 	MemberDown: warning(oneCopyLess, "Check the host, and start its agent. It rejoins by itself.").onEachHost().causedBy(NoMajority).
 		orDiscard("If the host is lost for good, run `holdfast cluster leave NODE`, and add another with `holdfast cluster join`. See docs/cluster/members.md."),
 	StandbyDown: warning(oneCopyLess, "Run `holdfast status`. It shows the progress of a rebuild, or why the standby is stopped.").onEachHost().
@@ -147,9 +147,11 @@ var table = map[string]Rule{
 	"server-replaced":  warning("Functions and triggers can fail in new sessions, and the new release's fixes are not in force.", "Run `holdfast restart --rolling`.").after(15 * time.Minute),
 	"limits-inherited": warning("The next restart lowers a limit.", "Keep the value with `holdfast config set`, or run `holdfast restart`."),
 	"data-directory":   warning("A restart, rewind or clone of this member could fail.", "Fix the path that the text names.").causedBy("disk", "disk-space"),
-	"disk": critical("This member cannot write.", "Free space, but never in pg_wal, or enlarge the disk. If the disk is fine, Postgres hangs: restart it.").causedBy("disk-space", "pages-damaged").
+	"disk": critical("This member cannot write.", "Free space, but never in pg_wal, or enlarge the disk. If the disk is fine, Postgres hangs: restart it.").causedBy("disk-space", "disk-reserve", "pages-damaged").
 		orDiscard("If the disk is broken, replace it."),
-	"disk-space": warning("Writes stop when the disk is full, and all members fill up together.", "Free space, but never in pg_wal, or enlarge the disk.").causedBy("disk"),
+	"disk-space": warning("Writes stop when the disk is full, and all members fill up together.", "Free space, but never in pg_wal, or enlarge the disk.").causedBy("disk", "disk-reserve"),
+	"disk-reserve": critical("INSERT and UPDATE fail. Reads go on.", "Free space as the text says, or enlarge the disks. Writes then resume by themselves. See docs/cluster/full-disk.md.").
+		global().blocks(writes),
 	"pages-replaced": warning("Rows may be missing, and the kept pages may be their only copy outside the backups. If vacuum had shortened the table, or the pages were of an abandoned timeline, this is harmless.",
 		"Compare the tables with a backup, then remove the directory in the text.").aboutData(),
 	"pages-damaged": critical("Queries on this member may fail or miss rows. The other members probably have good copies.", "Follow the steps that `holdfast pages status` prints. On the primary, do so at once.").

@@ -90,6 +90,7 @@ const (
 	OpLogicalSlots   MemberOp = "logical-slots"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
 	OpDrainForStop   MemberOp = "drain-for-stop"
+	OpReleaseWAL     MemberOp = "release-wal"
 	OpAcknowledge    MemberOp = "acknowledge" // Alarm
 )
 
@@ -114,6 +115,8 @@ type MemberReply struct {
 	Unlogged  []string `json:"unlogged,omitempty"`   // found by OpUnlogged or OpAllUnlogged
 	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
+
+	Released int64 `json:"released,omitempty"` // bytes, by OpReleaseWAL
 
 	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
 

@@ -215,7 +215,7 @@ func (s *Service) checkScratchSpace(dir string, need int64) error {
 
 // scratchReserve returns the bytes that must stay free on a file system of this size.
 func scratchReserve(size uint64, inPod bool) uint64 {
-	reserve := min(max(lowSpace, size/20), size/4)
+	reserve := min(max(1<<30, size/20), size/4)
 	if inPod {
 		return max(reserve, uint64(restored.PodReserve(int64(size))))
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -15,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -26,11 +26,7 @@ const (
 	commandSlot = "holdfast_archive_command"
 )
 
-const (
-	retainTimeout = 30 * time.Second
-	// Below this much free space, or 5 %, a slot may hold no more than is free.
-	lowSpace = 1 << 30
-)
+const retainTimeout = 30 * time.Second
 
 // retainWAL keeps the slots at the positions that the primary has archived. Without an archive
 // it does no I/O.
@@ -46,11 +42,13 @@ func (s *Service) retainWAL(ctx context.Context) {
 		st := s.Status()
 		s.saveFindings(st, &saved)
 		s.saveStarts(st.Starts)
+		answer := s.obeyRelease(state.Postgres, builtIn, users)
 		released := builtIn.maintain(ctx, state.Postgres, st.URL != "", st.ArchivedLSN)
 		if _, t := s.current(); released && t != nil {
 			t.releasedAt.Store(&st.ArchivedLSN)
 		}
 		users.maintain(ctx, state.Postgres, st.Command, st.CommandLSN)
+		answer()
 		cancel()
 	}
 }
@@ -105,10 +103,12 @@ type slot struct {
 	settled   xlog.LSN // the target that needs no more work
 	retryAt   time.Time
 	lastError string
+	consent   bool // to release the WAL, for one round
 }
 
 // maintain creates, moves or drops the slot. It reports whether held WAL had to be released.
 func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, target xlog.LSN) (released bool) {
+	defer func() { sl.consent = false }()
 	i := slices.IndexFunc(pg.Slots, func(x cluster.Slot) bool { return x.Name == sl.name })
 	if !pg.Running || pg.Foreign {
 		sl.settled = 0 // a crash can set the slot back
@@ -117,7 +117,7 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 	if !wanted && i < 0 || time.Now().Before(sl.retryAt) {
 		return false
 	}
-	released = wanted && i >= 0 && (pg.Slots[i].Lost || sl.fillsDisk(pg.Slots[i].Kept))
+	released = wanted && i >= 0 && (pg.Slots[i].Lost || sl.consent || sl.fillsDisk(pg.Slots[i].Kept))
 	if wanted && i >= 0 && !released && target == sl.settled {
 		return false
 	}
@@ -131,7 +131,7 @@ func (sl *slot) maintain(ctx context.Context, pg cluster.Postgres, wanted bool, 
 		err = sl.drop(ctx, c)
 	case released:
 		if !pg.Slots[i].Lost || !sl.hasUnarchived(ctx, c, pg, target) {
-			sl.Log.Error("releasing unarchived WAL: it exceeds postgres.slot_cap or the free disk space", "slot", sl.name)
+			sl.Log.Error("releasing unarchived WAL", "slot", sl.name, "over_slot_cap", pg.Slots[i].Lost, "by_command", sl.consent)
 		}
 		if err = sl.drop(ctx, c); err == nil && !pg.Slots[i].Lost {
 			_, err = c.Exec(ctx, "CHECKPOINT") // removes the WAL
@@ -155,13 +155,38 @@ func (sl *slot) hasUnarchived(ctx context.Context, c *pgx.Conn, pg cluster.Postg
 	return target != 0 && (xlog.LSN(pg.End) <= target || c.QueryRow(ctx, "SELECT "+segmentSizeSQL).Scan(&size) == nil && sl.hasSegment(target, size))
 }
 
+// fillsDisk reports whether Postgres is about to crash for the WAL that a slot keeps. Writes are
+// refused long before, but reads can write WAL too.
 func (sl *slot) fillsDisk(kept int64) bool {
-	var fs syscall.Statfs_t
-	if kept < 64<<20 || syscall.Statfs(sl.walDir(), &fs) != nil {
-		return false
+	free, size, err := diskspace.Stat(sl.walDir())
+	return err == nil && kept >= 64<<20 && diskspace.Disk{Free: free, Size: size}.Exhausted()
+}
+
+// ReleaseWAL gives up this member's unarchived WAL, and returns its size. The archive gets a gap.
+func (s *Service) ReleaseWAL(ctx context.Context) (kept int64, err error) {
+	done := make(chan int64, 1)
+	select {
+	case s.releases <- done:
+		return <-done, nil
+	case <-ctx.Done():
+		return 0, context.Cause(ctx)
 	}
-	free, size := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
-	return free < max(lowSpace, size/20) && uint64(kept) > free
+}
+
+// obeyRelease makes the slots release their WAL in this round, if ReleaseWAL waits. The round ends with answer.
+func (s *Service) obeyRelease(pg cluster.Postgres, slots ...*slot) (answer func()) {
+	select {
+	case done := <-s.releases:
+		var kept int64
+		for _, sl := range slots {
+			if i := slices.IndexFunc(pg.Slots, func(x cluster.Slot) bool { return x.Name == sl.name }); i >= 0 {
+				sl.consent, sl.retryAt, kept = true, time.Time{}, max(kept, pg.Slots[i].Kept)
+			}
+		}
+		return func() { done <- kept }
+	default:
+		return func() {}
+	}
 }
 
 func (sl *slot) drop(ctx context.Context, c *pgx.Conn) error {

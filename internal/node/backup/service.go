@@ -81,7 +81,8 @@ type Options struct {
 type Service struct {
 	Options
 	wake      chan struct{}
-	abandoned atomic.Bool // the archive was in use, and the present primary has none or another
+	releases  chan chan int64 // see ReleaseWAL
+	abandoned atomic.Bool     // the archive was in use, and the present primary has none or another
 	silent    atomic.Pointer[silentArchive]
 
 	removeOldScratch func() // returns when an earlier agent's trial restore is gone
@@ -112,7 +113,7 @@ type primaryStatus struct {
 
 // New returns a service that has not started.
 func New(o Options, c config.Archive) *Service {
-	s := &Service{Options: o, wake: make(chan struct{}, 1), settings: newSettings(c), files: filesIn(o.StateDir), active: time.Now(),
+	s := &Service{Options: o, wake: make(chan struct{}, 1), releases: make(chan chan int64), settings: newSettings(c), files: filesIn(o.StateDir), active: time.Now(),
 		coldSince: time.Now(), shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
 	s.inUse, s.shared.Starts = s.readInUse(), s.files.starts.Restore(s.Log).Starts
 	scratch := s.scratchIn(cmp.Or(c.VerifyDir, config.DefaultVerifyDir))

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 	"github.com/holdfast-db/holdfast/internal/node/instance/replslot"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reserve"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/instance/standby"
@@ -71,13 +72,14 @@ func assemble(cfg Config, user pgenv.User) *Instance {
 	i.upgrader = conversion.New(en, i.config, i.postmaster, i.sessions, i.walCache, i.staging, i.databases, i.work)
 
 	i.maintainer = maintainer.New(en, i.config, i.observed, i.postmaster, i.sessions, replslot.NewKeeper(en, i.config, i.postmaster, i.certs, i.peers))
+	i.reserve = reserve.New(en, i.config, i.observed, i.postmaster, i.sessions)
 	i.checker = checker.New(en, i.config, i.observed, i.data, i.postmaster, i.sessions, failures, i.work, i.rebuilder.CheckReplacedPages)
 	i.promotions = monitor.NewPromotionWatch(en, i.data)
 	i.hostLoad = hostload.New(en, i.postmaster)
 	i.prober = probe.New(en, i.observed, i.postmaster, i.sessions, i.hostLoad)
 	i.monitor = monitor.New(en,
 		monitor.Sources{Postmaster: i.postmaster, Sessions: i.sessions, Data: i.data, WALFiles: i.walFiles, WALCache: i.walCache,
-			Upstream: i.upstream, Checker: i.checker, Promotions: i.promotions, HasNoXIDs: i.prober.HasNoXIDs},
+			Upstream: i.upstream, Checker: i.checker, Promotions: i.promotions, HasNoXIDs: i.prober.HasNoXIDs, Space: i.reserve.Level},
 		monitor.Listeners{Observed: i.observed, Order: i.order, Access: i.access, SyncRep: i.syncRep, Audit: i.audit, Slots: i.slots,
 			CatchUp: i.catchUp, Conflicts: standby.NewConflictResolver(en, i.config, i.postmaster), LogLine: cfg.LogLine, Zeroed: cfg.Zeroed})
 	en.Observe(pgenv.Conditions{Converting: i.upgrader.Converting, Overloaded: i.prober.Overloaded})

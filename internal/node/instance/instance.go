@@ -36,6 +36,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 	"github.com/holdfast-db/holdfast/internal/node/instance/replslot"
+	"github.com/holdfast-db/holdfast/internal/node/instance/reserve"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/instance/standby"
@@ -83,6 +84,7 @@ type Instance struct {
 	databases  *databases.Databases
 	upgrader   *conversion.Upgrader
 	maintainer *maintainer.Maintainer
+	reserve    *reserve.Keeper
 	promotions *monitor.PromotionWatch
 }
 
@@ -196,6 +198,7 @@ func (i *Instance) Watch(ctx context.Context, tell func(cluster.Event)) {
 	go i.serverLog.RotateLoop(ctx, i.postmaster.CountOOMKills) // not waited for: its disk may hang
 	go i.settings.WatchSettings(ctx)
 	go i.checker.Run(ctx) // likewise
+	go i.reserve.Run(ctx)
 	go i.staging.CleanUp()
 	i.monitor.Run(ctx, tell)
 	wg.Wait()

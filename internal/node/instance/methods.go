@@ -190,7 +190,10 @@ func (i *Instance) LastReplayedCommit(ctx context.Context) (at time.Time) {
 // Health and load.
 
 func (i *Instance) Attend()                        { i.env.PollFast() }
-func (i *Instance) SetVerdicts(v cluster.View)     { i.prober.SetVerdicts(v) }
 func (i *Instance) Unproven() probe.Unproven       { return i.prober.Unproven() }
 func (i *Instance) BusySessions() string           { return i.maintainer.BusySessions() }
 func (i *Instance) Yield(ctx context.Context) bool { return i.hostLoad.Yield(ctx) }
+func (i *Instance) SetVerdicts(v cluster.View) {
+	i.prober.SetVerdicts(v)
+	i.reserve.SetView(v.Space)
+}

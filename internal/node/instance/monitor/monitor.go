@@ -53,6 +53,7 @@ type Sources struct {
 	Checker    *checker.Checker
 	Promotions *PromotionWatch
 	HasNoXIDs  func(*postmaster.Server) bool
+	Space      func() cluster.Space
 }
 
 // Listeners are the parts that record a poll, or correct what it finds.
@@ -149,7 +150,7 @@ func (mo *Monitor) readLog(t *postmaster.LogTail) {
 // stateChanged reports whether anything but positions differs.
 func stateChanged(a, b cluster.Postgres) bool {
 	if a.Exists != b.Exists || a.Incarnation != b.Incarnation || a.Running != b.Running || a.Primary != b.Primary || a.Foreign != b.Foreign ||
-		a.AcceptsClients != b.AcceptsClients || a.Upstream != b.Upstream || a.Headroom != b.Headroom || a.ReloadRejected != b.ReloadRejected ||
+		a.AcceptsClients != b.AcceptsClients || a.Upstream != b.Upstream || a.Headroom != b.Headroom || a.Space != b.Space || a.ReloadRejected != b.ReloadRejected ||
 		a.NeedsClone != b.NeedsClone || a.ShutdownBlocked != b.ShutdownBlocked || a.WaitsCancelled != b.WaitsCancelled ||
 		(a.Replayable < a.End) != (b.Replayable < b.End) {
 		return true

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
+	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
@@ -66,7 +67,7 @@ func (mo *Monitor) pollWith(ctx context.Context, w *pollSession) cluster.Postgre
 	v.Made, v.ShutdownBlocked, v.WaitsCancelled = mo.from.Data.CurrentIncarnation(), mo.from.Postmaster.StopBlockers(), mo.to.SyncRep.CancelledWaits()
 	v.AcceptsClients = v.Running && v.Primary && !v.Foreign && mo.to.Access.AcceptsWrites(s)
 	short := mo.from.Data.Status.Shortage()
-	v.DiskFull, v.NoSpace, v.NoXIDs = short.Full, short.None, mo.from.HasNoXIDs(s)
+	v.DiskFull, v.NoSpace, v.Space, v.NoXIDs = short.Full, short.None, mo.from.Space(), mo.from.HasNoXIDs(s)
 	mo.from.Checker.Annotate(&v, s)
 	if !mo.to.Observed.PromotedSince(began) { // or it would accept the former timeline again
 		mo.from.Promotions.annotate(&v)
@@ -184,7 +185,7 @@ func (mo *Monitor) pollDetails(ctx context.Context, w *pollSession, s *postmaste
 		mo.to.Audit.RefreshIfDue(s)
 		mo.to.CatchUp.Discard()
 		if free, size := mo.from.Data.Status.WalSpace(); size > 0 {
-			mo.to.Slots.DropForSpace(ctx, w.Conn, slots, free, size)
+			mo.to.Slots.DropForSpace(ctx, w.Conn, slots, diskspace.Disk{Free: free, Size: size}.Usable(), size)
 		}
 	} else {
 		mo.to.Slots.AdvanceOnStandby(ctx, w.Conn, slots)

@@ -26,6 +26,13 @@ type Permit struct {
 	SparseWAL       bool // see endSparseWAL
 	SlotSync        SlotSync
 	CommitDelay     time.Duration // see throttle
+	Space           SpaceSettings
+}
+
+// SpaceSettings are the permit's settings for a disk that is nearly full. See package reserve.
+type SpaceSettings struct {
+	TrimWAL      bool // checkpoints delete old WAL, and keep none beyond the slots
+	RefuseWrites bool // the triggers refuse; autovacuum pauses, because it writes WAL
 }
 
 const (
@@ -34,6 +41,9 @@ const (
 	ZeroSetting  = "wal_init_zero"
 	delaySetting = "commit_delay"
 	KeepAll      = "1000000" // MB
+
+	RefuseSetting  = "holdfast.refuse_writes"
+	recycleSetting = "wal_recycle"
 )
 
 func (p Permit) text() string {
@@ -56,6 +66,12 @@ func (p Permit) text() string {
 	}
 	if p.CommitDelay > 0 {
 		fmt.Fprintf(&b, "%s = '%d'\ncommit_siblings = '0'\n", delaySetting, p.CommitDelay.Microseconds())
+	}
+	if p.Space.TrimWAL {
+		fmt.Fprintf(&b, "%s = 'off'\n%s = '0'\n", recycleSetting, KeepSetting)
+	}
+	if p.Space.RefuseWrites {
+		fmt.Fprintf(&b, "%s = 'on'\nautovacuum = 'off'\nwal_compression = 'on'\n", RefuseSetting)
 	}
 	if p.KeepWAL {
 		fmt.Fprintf(&b, "%s = %s\n", KeepSetting, QuoteValue(KeepAll))
@@ -91,7 +107,11 @@ func parsePermit(text string) Permit {
 			micros, _ := strconv.Atoi(value)
 			p.CommitDelay = time.Duration(micros) * time.Microsecond
 		case KeepSetting:
-			p.KeepWAL = true
+			p.KeepWAL = value != "0"
+		case recycleSetting:
+			p.Space.TrimWAL = true
+		case RefuseSetting:
+			p.Space.RefuseWrites = true
 		}
 	}
 	return p
@@ -137,6 +157,13 @@ func (cf *Config) CommitDelay() time.Duration {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
 	return cf.permit.CommitDelay
+}
+
+// Space returns the permit's settings for a disk that is nearly full.
+func (cf *Config) Space() SpaceSettings {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.permit.Space
 }
 
 // KeepsWAL reports whether the permit keeps all WAL through a shutdown.

@@ -1,0 +1,193 @@
+package reserve
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+)
+
+const (
+	// removeAfter keeps the triggers while the level may still swing, and spares a new primary.
+	removeAfter = 15 * time.Second
+	// marker is the comment on the agent's role while any database may have the triggers.
+	marker           = "holdfast may have put triggers on the tables, to refuse writes to a nearly full disk"
+	lockNotAvailable = "55P03"
+)
+
+// functionSQL lets through what a DELETE sets off, such as a cascade or an audit trigger.
+const functionSQL = `CREATE FUNCTION pg_catalog.holdfast_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+	IF pg_catalog.current_setting('` + pgconf.RefuseSetting + `', true) = 'on' AND pg_catalog.pg_trigger_depth() = 1 THEN
+		RAISE disk_full USING MESSAGE = pg_catalog.format('cannot write to %I: the database''s disk is nearly full', TG_TABLE_NAME),
+			DETAIL = 'SELECT, DELETE, TRUNCATE and DROP still work. Writes resume once there is space.',
+			HINT = 'Run "holdfast status" on a database host. It names what takes the space, and how to free it.';
+	END IF;
+	RETURN NEW;
+END $$`
+
+// unguardedSQL lists the tables without the trigger, the busiest first. A subscription fires only row triggers.
+const unguardedSQL = `SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = 'r' AND c.oid IN (SELECT srrelid FROM pg_subscription_rel) THEN 'ROW' ELSE 'STATEMENT' END
+	FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+	WHERE (relkind IN ('r', 'p') OR relkind = 'v' AND relhastriggers) AND nspname !~ '^(pg_|holdfast_import$|information_schema$)'
+		AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'holdfast_disk_full')
+	ORDER BY c.oid IN (SELECT relation FROM pg_locks WHERE mode = 'RowExclusiveLock' AND relation IS NOT NULL) DESC,
+		pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) DESC`
+
+// guardSQL marks the trigger as internal, which keeps it out of dumps.
+const guardSQL = `CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON %[2]s FOR EACH %[3]s EXECUTE FUNCTION pg_catalog.holdfast_refuse_write();
+	UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = %[1]d AND tgname = 'holdfast_disk_full'`
+
+const endWritersSQL = `SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE relation = $1 AND mode = 'RowExclusiveLock' AND granted
+	AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+
+// refuser puts a trigger on each table while the primary refuses writes, and removes it afterwards.
+// Whether the triggers refuse depends on pgconf.RefuseSetting alone.
+type refuser struct {
+	*Keeper
+	clean   bool // no database has the triggers
+	quietAt time.Time
+}
+
+func (r *refuser) round(ctx context.Context, s state) time.Duration {
+	began := time.Now()
+	var err error
+	switch _, primary := r.server(); {
+	case !primary:
+		r.clean, r.quietAt = false, began
+		if s.refuses() {
+			return nearInterval
+		}
+	case s.refuses():
+		r.clean = false
+		err = r.guardAll(ctx)
+		r.quietAt = time.Now()
+	case !r.clean && time.Since(r.quietAt) > removeAfter:
+		err = r.unguardAll(ctx)
+		r.clean, r.quietAt = err == nil, time.Now()
+	}
+	if err != nil {
+		r.Log.Debug("cannot change the triggers for a nearly full disk", "error", err)
+		return idleInterval
+	}
+	return min(max(idleInterval, 10*time.Since(began)), time.Minute)
+}
+
+func (r *refuser) guardAll(ctx context.Context) error {
+	marked, err := r.isMarked(ctx)
+	if err == nil && !marked {
+		err = r.sessions.Exec(ctx, "COMMENT ON ROLE "+pgname.RoleAgent+" IS '"+marker+"'")
+	}
+	if err != nil {
+		return fmt.Errorf("mark the cluster: %w", err)
+	}
+	return r.eachDatabase(ctx, false, r.guard)
+}
+
+func (r *refuser) unguardAll(ctx context.Context) error {
+	if marked, err := r.isMarked(ctx); err != nil || !marked {
+		return err
+	}
+	if err := r.eachDatabase(ctx, true, r.unguard); err != nil {
+		return err
+	}
+	return r.sessions.Exec(ctx, "COMMENT ON ROLE "+pgname.RoleAgent+" IS NULL")
+}
+
+func (r *refuser) isMarked(ctx context.Context) (marked bool, err error) {
+	err = r.sessions.WithNew(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_shdescription WHERE description = $1)", marker).Scan(&marked)
+	})
+	return marked, err
+}
+
+// eachDatabase visits those with writing sessions first, and goes on after an error.
+func (r *refuser) eachDatabase(ctx context.Context, templates bool, visit func(context.Context, *pgx.Conn) error) error {
+	var names []string
+	var server *pgx.ConnConfig
+	err := r.sessions.WithNew(ctx, func(c *pgx.Conn) (err error) {
+		rows, _ := c.Query(ctx, `SELECT datname::text FROM pg_database d WHERE datallowconn AND datconnlimit <> -2 AND ($1 OR NOT datistemplate)
+			ORDER BY (SELECT count(backend_xid) * 1000 + count(*) FROM pg_stat_activity WHERE datid = d.oid AND application_name <> $2) DESC`, templates, pgname.AgentApplication)
+		server = c.Config()
+		names, err = pgx.CollectRows(rows, pgx.RowTo[string])
+		return err
+	})
+	for _, name := range names {
+		// The short deadlock_timeout cancels an autovacuum that holds a table.
+		c, failed := pgsession.OpenIn(ctx, server, name, "application_name", pgname.InspectApplication,
+			"lock_timeout", "100ms", "deadlock_timeout", "20ms", "synchronous_commit", "off")
+		if failed == nil {
+			failed = visit(ctx, c)
+			session.Close(c)
+		}
+		if failed != nil {
+			err = errors.Join(err, fmt.Errorf("database %s: %w", name, failed))
+		}
+	}
+	return err
+}
+
+type table struct {
+	OID        uint32
+	Name, Each string
+}
+
+func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
+	rows, _ := c.Query(ctx, unguardedSQL)
+	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[table])
+	if err != nil || len(tables) == 0 {
+		return err
+	}
+	const duplicateFunction = "42723"
+	if _, err := c.Exec(ctx, functionSQL); err != nil && session.SQLState(err) != duplicateFunction {
+		return fmt.Errorf("create the trigger function: %w", err)
+	}
+	var first error
+	for _, t := range tables {
+		if s, _ := r.state(); !s.refuses() {
+			break
+		}
+		if err := r.guardTable(ctx, c, t); err != nil && first == nil {
+			first = fmt.Errorf("table %s: %w", t.Name, err)
+		}
+	}
+	return first
+}
+
+// guardTable ends the transactions that have written to t and do not finish at once.
+func (r *refuser) guardTable(ctx context.Context, c *pgx.Conn, t table) error {
+	statements := fmt.Sprintf(guardSQL, t.OID, t.Name, t.Each)
+	_, err := c.Exec(ctx, statements)
+	for try := 0; try < 3 && session.SQLState(err) == lockNotAvailable; try++ {
+		var ended int
+		if failed := c.QueryRow(ctx, endWritersSQL, t.OID).Scan(&ended); failed != nil || ended == 0 {
+			return errors.Join(err, failed)
+		}
+		r.Log.Warn("ended transactions that write to a nearly full disk", "table", t.Name, "sessions", ended)
+		_, err = c.Exec(ctx, statements)
+	}
+	return err
+}
+
+// unguard ends no session. It leaves a busy table for a later round.
+func (r *refuser) unguard(ctx context.Context, c *pgx.Conn) error {
+	rows, _ := c.Query(ctx, `SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgfoid = to_regproc('pg_catalog.holdfast_refuse_write')`)
+	statements, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return fmt.Errorf("list the triggers: %w", err)
+	}
+	for _, statement := range append(statements, "DROP FUNCTION IF EXISTS pg_catalog.holdfast_refuse_write()") {
+		if s, _ := r.state(); s.refuses() {
+			return errors.New("the disk is nearly full again")
+		}
+		_, err = c.Exec(ctx, statement) // the last one fails if any other has
+	}
+	return err
+}
