@@ -127,6 +127,12 @@ func (pr *Promoter) promoteOnce(ctx context.Context, w *session.Lease, t cluster
 // elsewhere or cannot be replayed.
 func (pr *Promoter) replayTo(ctx context.Context, w *session.Lease, fork cluster.LSN) (wal.Report, error) {
 	c, err := pr.sessions.EnsureConn(ctx, w)
+	for pr.choosesTimeline(err) {
+		if !wait.Sleep(ctx, 50*time.Millisecond) {
+			return wal.Report{}, context.Cause(ctx)
+		}
+		c, err = pr.sessions.EnsureConn(ctx, w)
+	}
 	if err != nil {
 		// Postgres replays all local WAL before it ends recovery, so the files alone can decide.
 		pr.Log.Warn("promoting without an SQL connection", "error", err)
@@ -180,6 +186,13 @@ func (pr *Promoter) replayTo(ctx context.Context, w *session.Lease, fork cluster
 		return rep, fmt.Errorf("replay has reached %s, past the promotion point %s", wal.Text(s.Replayed), wal.Text(fork))
 	}
 	return rep, nil
+}
+
+// choosesTimeline reports whether a server that refused a login with err has yet to read WAL. It
+// would take a reserved timeline for its target, and crash.
+func (pr *Promoter) choosesTimeline(err error) bool {
+	starts := session.SQLState(err) == session.CannotConnectNow || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
+	return starts && pr.postmaster.Current() != nil && pr.postmaster.ReplayedSegment() == ""
 }
 
 // CheckpointForRewind runs the checkpoint that pg_rewind needs on its source. Before version

@@ -1,6 +1,7 @@
 package standby_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"regexp"
@@ -12,7 +13,10 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // TestPromotionLeavesReplayAlone checks that replay keeps the rate that status has measured. A startup
@@ -86,4 +90,35 @@ func isPending(t *testing.T, pid int, s syscall.Signal) bool {
 	}
 	mask, _ := strconv.ParseUint(string(m[1]), 16, 64)
 	return mask>>(s-1)&1 != 0
+}
+
+// The server takes longer to start than the agent waits for it.
+func TestPromoteAServerThatStartsSlowly(t *testing.T) {
+	t.Parallel()
+	p := instancetest.NewPeers(t, "a", "b")
+	p.Begin("a", "b")
+	p.CaughtUp("b", "a")
+	instancetest.KillTree(p.All["a"])
+	elected, _ := p.Recruit("b")
+	b := p.All["b"]
+	if err := b.Postmaster.Terminate(t.Context(), 0); err != nil {
+		t.Fatal(err)
+	}
+	var pauser sync.WaitGroup
+	defer pauser.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	pauser.Go(func() {
+		var s *postmaster.Server
+		launched := func() bool {
+			s = b.Postmaster.Current()
+			return s != nil && proc.Catches(s.PID, syscall.SIGHUP)
+		}
+		if wait.Until(ctx, 200*time.Microsecond, launched) == nil {
+			_ = proc.Signal(s.Process, syscall.SIGSTOP)
+			wait.Sleep(ctx, 4*time.Second)
+			_ = proc.Signal(s.Process, syscall.SIGCONT)
+		}
+	})
+	p.Do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 4, Fork: elected.End} })
 }
