@@ -87,7 +87,7 @@ func TestUpgradeThenFailOverAndRestore(t *testing.T) {
 		t.Errorf("the restored ledger has %s rows, want %s", got, c.Primary().Exec(app, rows))
 	}
 	c.expect(primary, 1, []string{"restore", "--to", filepath.Join(c.Dir, "early"), "--to-time", beforeUpgrade.Format(time.RFC3339Nano)}, "use --from "+c.archive+"/test, which needs PostgreSQL "+c.old)
-	if _, got := c.queryRestored(c.bin, rows, "--from", c.archive+"/"+clustertest.Name); got != c.Primary().Exec(app, rows) {
+	if _, got := c.queryRestored(c.bin, rows, "--from", c.archive+"/"+clustertest.Name, "--pg-bin", c.bin); got != c.Primary().Exec(app, rows) {
 		t.Errorf("a restore of the old URL has %s rows, want %s", got, c.Primary().Exec(app, rows))
 	}
 	r, got := c.queryRestored(c.BinDir, "SELECT max(id) FROM ledger", "--from", c.archive+"/"+clustertest.Name, "--old-archive")

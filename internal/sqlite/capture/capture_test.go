@@ -3,6 +3,7 @@ package capture
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -233,6 +234,9 @@ func (p *pair) failOver(name string, random *rand.Rand) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	log, err := commitlog.Open(p.receiver.Dir, p.receiver.State().Log)
+	for try := 0; try < 10 && errors.Is(err, os.ErrNotExist); try++ { // unlike in a failover, the receiver still removes segments
+		log, err = commitlog.Open(p.receiver.Dir, p.receiver.State().Log)
+	}
 	p.check(err)
 	defer log.Close()
 	var all map[string]commitlog.Changes
