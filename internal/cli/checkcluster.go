@@ -40,6 +40,9 @@ nothing. It exits with 4 for a risk, with 2 when it cannot tell, and otherwise w
 				return infraError(fmt.Errorf("read the cluster's settings: %w", err))
 			}
 			facts.Settings = settings.SettingsList
+			if fresh, err := agent.OnMember(ctx, facts.Status.Primary, api.OpUnlogged); err == nil { // status has those of its last look
+				facts.Status.Unlogged = fresh.Unlogged
+			}
 			facts.LostSlots, _ = agent.LostSlots(ctx, facts.Status, "") // a primary that cannot answer is a finding itself
 			return printAudit(env, checklist.Check(facts), asJSON)
 		},

@@ -183,7 +183,7 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			if err := printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) }); err != nil {
 				return err
 			}
-			return refuseLosses(restored.Losses, recovery.accept, restored.Dir+" is kept, and another run can reuse it with --delta.")
+			return refuseLosses(restored.Losses, recovery.accept, restored.Dir+" is kept, so another run needs --delta.")
 		},
 	}
 	from.register(cmd, env)

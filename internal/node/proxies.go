@@ -106,6 +106,14 @@ func (l *proxyLink) Full(ctx context.Context) bool {
 	return err != nil || !free
 }
 
+func (l *proxyLink) Transactions(ctx context.Context) []string {
+	if pg := l.obs.Latest().Postgres; l.inst == nil || !pg.Running || pg.Replayed >= pg.End {
+		return nil
+	}
+	addresses, _ := l.inst.LongTransactions(ctx) // without them, the proxy takes every session for idle
+	return addresses
+}
+
 func (l *proxyLink) Update() api.ProxyUpdate {
 	v := l.obs.Latest()
 	u := api.ProxyUpdate{Members: l.Roster.Current(), Resolved: map[string]string{}}

@@ -133,7 +133,8 @@ func (p *proxy) serveClient(ctx context.Context, client net.Conn, kind portKind,
 		p.router.release(s)
 		p.clients.give()
 	}
-	pair, err := p.relay.Join(client.(*net.TCPConn), server.(*net.TCPConn), first.bytes, func() bool { return p.router.admit(s) }, done)
+	from := server.LocalAddr().String()
+	pair, err := p.relay.Join(client.(*net.TCPConn), server.(*net.TCPConn), first.bytes, func() bool { return p.router.admit(s, from) }, done)
 	if err != nil {
 		done()
 		return

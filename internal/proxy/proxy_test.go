@@ -80,6 +80,8 @@ func (m *member) Logins(context.Context) (*api.ProxyLogins, error) { return &api
 
 func (m *member) Rejects(net.IP) bool { return false }
 
+func (m *member) Transactions(context.Context) []string { return nil }
+
 func (m *member) Full(context.Context) bool { return false }
 
 func (m *member) believe(epoch uint64, primary string) {

@@ -50,6 +50,8 @@ type router struct {
 type agentState struct {
 	node string // empty until it has answered
 	err  error  // nil while it is connected and believed
+
+	transactions []string // see api.ProxyUpdate
 }
 
 // session is one connection to Postgres, from before the dial until it is closed.
@@ -88,7 +90,8 @@ func (r *router) update(address string, from cluster.Identity, u api.ProxyUpdate
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	next, err := r.top.apply(from, u)
-	if r.agents[address] = (agentState{string(from.Name), err}); err == nil {
+	r.agents[address] = agentState{string(from.Name), err, u.Transactions}
+	if err == nil {
 		r.adopt(next)
 	}
 	return err
@@ -99,7 +102,7 @@ func (r *router) disconnected(address string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before := r.agents[address]
-	r.agents[address] = agentState{before.node, err}
+	r.agents[address] = agentState{node: before.node, err: err}
 	if before.err == nil && before.node != "" {
 		r.adopt(r.top.lost(before.node))
 	}
@@ -176,8 +179,9 @@ func (r *router) markStale(node string, stale bool) {
 }
 
 // admit reports whether a client's bytes may pass, and otherwise resets its session. The proxy cannot
-// read an encrypted session, but a client that waits for a running statement sends nothing.
-func (r *router) admit(s *session) bool {
+// read an encrypted session, but a client that waits for a running statement sends nothing, and the
+// standby's agent knows who is inside a transaction. from is the address that the server sees.
+func (r *router) admit(s *session, from string) bool {
 	if !s.stale.Load() {
 		return true
 	}
@@ -185,6 +189,11 @@ func (r *router) admit(s *session) bool {
 	defer r.mu.Unlock()
 	if !r.top.stale(s.node, r.maxLag) { // it has caught up since the last check
 		return true
+	}
+	for _, a := range r.agents {
+		if a.node == s.node && slices.Contains(a.transactions, from) {
+			return true
+		}
 	}
 	r.resetLocked(s.node+" lags more than max_lag or has stopped replaying, or its lag is unknown", func(o *session) bool { return o == s })
 	return false

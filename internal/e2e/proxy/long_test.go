@@ -161,6 +161,8 @@ func TestReadPort(t *testing.T) {
 		_, err := report.Exec(t.Context(), untilResumed).ReadAll()
 		reported <- err
 	}()
+	cursor := mustConnect(t, read, "")
+	mustQuery(t, cursor, "BEGIN; DECLARE rows CURSOR FOR SELECT generate_series(1, 9); FETCH rows")
 	for i, next := range []*clustertest.Node{standbys[1], primary} {
 		standbys[i].Exec("postgres", "SELECT pg_wal_replay_pause()")
 		primary.Exec("app", fmt.Sprintf("CREATE TABLE t%d AS SELECT generate_series(1, 100000)", i))
@@ -172,6 +174,7 @@ func TestReadPort(t *testing.T) {
 		}
 		return nil
 	})
+	expect(t, cursor, "FETCH rows", "2")
 	standbys[0].Exec("postgres", "SELECT pg_wal_replay_resume()")
 	if err := <-reported; err != nil {
 		t.Errorf("the statement that ran while its standby lagged: %v", err)

@@ -87,6 +87,9 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.describeUpdates(answers)
 	s.describeNotifications(answers)
 	s.Failovers = MergeFailovers(answers)
+	for i, f := range s.Failovers {
+		s.Failovers[i].Forced = slices.ContainsFunc(r.Chain, func(b cluster.Branch) bool { return b.Forced && uint64(b.Epoch) == f.Epoch })
+	}
 	return s
 }
 

@@ -33,6 +33,7 @@ type Phases struct {
 	Promoted *float64  `json:"promoted_ms,omitempty"`
 	Opened   *float64  `json:"opened_ms,omitempty"`
 	Planned  bool      `json:"planned,omitempty"` // it was a switchover
+	Forced   bool      `json:"forced,omitempty"`  // a person accepted the loss of commits
 }
 
 // MergeFailovers puts the nodes' records together, newest first.

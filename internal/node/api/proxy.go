@@ -112,6 +112,8 @@ type ProxyUpdate struct {
 	Rejects string `json:"rejects,omitempty"`
 	// Full says that this member has no free connection for an ordinary role.
 	Full bool `json:"full,omitempty"`
+	// Transactions has the client addresses of the long transactions on this standby, while its replay is behind.
+	Transactions []string `json:"transactions,omitempty"`
 	// Pools counts the connected proxies that pool, which share max_connections. Earlier releases send none.
 	Pools int `json:"pools,omitempty"`
 	// Disconnect is repeated until the proxy has reported it.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
@@ -82,11 +83,18 @@ func (c checker) verdicts() {
 		case api.Yes:
 		}
 	}
-	if a := c.Status.Archive; a.Backups > 0 && a.LastVerified.IsZero() {
-		c.add(audit.Warning, "never-verified", c.Status.Cluster, "No backup has been restored yet.", "Nothing proves that one works.",
-			"Verify one, and set archive.verify_every.", "holdfast backup verify")
+	const unproven, verify = "Nothing proves that the current ones work.", "Verify one, and set archive.verify_every."
+	switch a := c.Status.Archive; {
+	case a.Backups == 0:
+	case a.LastVerified.IsZero():
+		c.add(audit.Warning, "never-verified", c.Status.Cluster, "No backup has been restored yet.", unproven, verify, "holdfast backup verify")
+	case a.LastBackup.Sub(a.LastVerified) > verifiedWithin:
+		c.add(audit.Warning, "verified-long-ago", c.Status.Cluster, "No backup has been restored for over two weeks.", unproven, verify, "holdfast backup verify")
 	}
 }
+
+// verifiedWithin is twice the default of archive.verify_every.
+const verifiedWithin = 14 * 24 * time.Hour
 
 func (c checker) replication() {
 	if s := c.Status; s.Known && s.HasStandbys() && s.Mode != config.ModeRequired {

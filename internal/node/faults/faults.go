@@ -301,6 +301,10 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 	}
 	f := newFault(alarm.PrimaryChanged, "", "", text)
 	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", alarm.PrimaryChanged, p.Epoch, p.To), true
+	if p.Forced {
+		f.Meaning = "This failover was forced. Acknowledged commits that neither " + p.To + " nor the archive had are lost."
+		f.Action = "If " + p.From + " returns, `holdfast status` shows where it has saved their WAL. See docs/cluster/disaster-recovery.md."
+	}
 	if p.Planned {
 		f.Severity, f.Planned, f.Meaning, f.Action = notify.Info, string(api.PlanSwitchover), "Every commit was kept.", "None. This was a planned switchover."
 		if len(s.Unlogged) > 0 {

@@ -164,6 +164,9 @@ func (i *Instance) PoolerRoles(ctx context.Context) (roles []databases.PoolerRol
 func (i *Instance) HasFreeConnection(ctx context.Context) (free bool, err error) {
 	return i.databases.HasFreeConnection(ctx)
 }
+func (i *Instance) LongTransactions(ctx context.Context) ([]string, error) {
+	return i.databases.LongTransactions(ctx)
+}
 func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
 	return i.databases.EndSessions(ctx, role)
 }

@@ -41,6 +41,8 @@ type Source interface {
 	Logins(context.Context) (*api.ProxyLogins, error)
 	// Full reports whether this member may have no free connection.
 	Full(context.Context) bool
+	// Transactions returns api.ProxyUpdate.Transactions.
+	Transactions(context.Context) []string
 	// Rejects reports whether pg_hba.conf admits nobody from an address.
 	Rejects(net.IP) bool
 }
@@ -60,14 +62,15 @@ type Hub struct {
 	wakeLogins    chan struct{}
 	reported      chan struct{}
 
-	mu         sync.Mutex
-	changed    chan struct{}     // closed and replaced when the proxies must be told
-	proxies    map[string]*entry // by credential and process
-	drain      uint64
-	drains     uint64
-	logins     *api.ProxyLogins // replaced when they change; nil while unknown
-	full       bool
-	disconnect *api.ProxyDisconnect
+	mu           sync.Mutex
+	changed      chan struct{}     // closed and replaced when the proxies must be told
+	proxies      map[string]*entry // by credential and process
+	drain        uint64
+	drains       uint64
+	logins       *api.ProxyLogins // replaced when they change; nil while unknown
+	full         bool
+	transactions []string // see api.ProxyUpdate
+	disconnect   *api.ProxyDisconnect
 }
 
 type entry struct {

@@ -186,7 +186,7 @@ func (s *stream) send(u api.ProxyUpdate) error {
 // next returns the update to send now, which is a refusal unless the proxy has a valid credential.
 func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	s.mu.Lock()
-	drain, full, disconnect := s.drain, s.full, s.disconnect // first: once a drain has ended, the update must show why
+	drain, full, disconnect, transactions := s.drain, s.full, s.disconnect, s.transactions // first: once a drain has ended, the update must show why
 	pools := 0
 	for _, e := range s.proxies {
 		if e.conns > 0 && e.Pooler != nil {
@@ -196,6 +196,7 @@ func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	s.mu.Unlock()
 	state, u := s.source.State(), s.source.Update()
 	u.Protocol, u.Drain, u.Full, u.Disconnect, u.Pools = api.ProxyProtocol, drain, full, disconnect, pools
+	u.Transactions = transactions
 	confirmed := s.confirmed.Version != 0
 	if s.confirmed.Version > state.Version {
 		state = s.confirmed
@@ -254,7 +255,21 @@ func (h *Hub) checkFull(ctx context.Context) {
 	}
 }
 
-// poll reads the roles while this node is the primary and a proxy pools, and calls checkFull.
+// checkTransactions tells the read ports which sessions are inside a transaction, which TLS hides from them.
+func (h *Hub) checkTransactions(ctx context.Context) {
+	var open []string
+	if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.ReadListen != "" }) {
+		open = h.source.Transactions(ctx)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !slices.Equal(open, h.transactions) {
+		h.transactions = open
+		h.notify()
+	}
+}
+
+// poll reads the roles while this node is the primary and a proxy pools, and runs the two checks.
 func (h *Hub) poll(ctx context.Context) {
 	for failing := false; ; {
 		select {
@@ -264,6 +279,7 @@ func (h *Hub) poll(ctx context.Context) {
 		case <-time.After(pulse.Next(time.Now(), loginsInterval)):
 		}
 		h.checkFull(ctx)
+		h.checkTransactions(ctx)
 		var next *api.ProxyLogins
 		if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
 			logins, err := h.source.Logins(ctx)

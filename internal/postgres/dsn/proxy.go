@@ -35,6 +35,8 @@ func Hint(f Form, o Options) string {
 		return "needs asyncpg 0.28 or later"
 	case f == Asyncpg && o.Proxy.unprepared():
 		return "pass statement_cache_size=0"
+	case f == Psycopg && o.Proxy == nil && len(o.Hosts) > 1:
+		return "needs psycopg2, or psycopg 3.1.13 or later; an earlier 3.x stops at a dead host, so give it the proxy"
 	case f == Psycopg && o.Proxy.unprepared():
 		return "with psycopg 3, pass prepare_threshold=None"
 	case f == Psycopg && o.Proxy.shared():

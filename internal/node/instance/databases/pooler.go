@@ -57,6 +57,19 @@ func (db *Databases) HasFreeConnection(ctx context.Context) (free bool, err erro
 	return free, err
 }
 
+// LongTransactions returns the client's host and port for up to 500 transactions that are older than 2 s.
+func (db *Databases) LongTransactions(ctx context.Context) (addresses []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+		rows, _ := c.Query(ctx, `SELECT format(CASE family(client_addr) WHEN 6 THEN '[%s]:%s' ELSE '%s:%s' END, host(client_addr), client_port)
+			FROM pg_stat_activity WHERE client_addr IS NOT NULL AND xact_start < now() - interval '2 s' ORDER BY xact_start LIMIT 500`)
+		addresses, err = pgx.CollectRows(rows, pgx.RowTo[string])
+		return err
+	})
+	return addresses, err
+}
+
 // EndSessions terminates a role's sessions over TCP, and waits until they are gone. known reports whether the role exists.
 func (db *Databases) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
 	if slices.Contains([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue}, role) {
