@@ -51,8 +51,12 @@ func (m *machine) spaceView() SpaceView {
 // temporary files, and a checkpoint remove WAL.
 func (m *machine) yieldsForSpace() bool {
 	grace := m.cfg.Timing.Grace
+	patience := 10 * grace
+	if !m.pg.Headroom {
+		patience = 3 * grace
+	}
 	full := m.pg.DiskFull && m.now-m.spaceAt > 3*grace
-	refuses := m.pg.Space == SpaceReserve && m.now-m.aboveReserveAt > 10*grace
+	refuses := m.pg.Space == SpaceReserve && m.now-m.aboveReserveAt > patience
 	return (full || refuses) && m.cluster.Primary == m.self() && m.successorHasSpace()
 }
 

@@ -52,14 +52,14 @@ groups:
           summary: "{{ $labels.cluster }} has fewer synchronous standbys than within the last day."
 
       - alert: HoldfastCriticalAlarm
-        expr: holdfast_alarm{kind=~"amnesiac|archive-diverged|archive-gap|archive-unrestorable|backup-verify-failed|cannot-lead|commits-lost|connections-full|data-set-aside|data-went-back|databases-read-only|disk|duplicate-name|hook-failed|locale-missing|logins-fail|no-promotion|no-register|pages-damaged|preload-fails|rows-lost|server-cert|service-update|stalled|wraparound"} == 1
+        expr: holdfast_alarm{kind=~"amnesiac|archive-diverged|archive-gap|archive-unrestorable|backup-verify-failed|cannot-lead|commits-lost|connections-full|data-set-aside|data-went-back|databases-read-only|disk|disk-reserve|duplicate-name|hook-failed|locale-missing|logins-fail|no-promotion|no-register|pages-damaged|preload-fails|rows-lost|server-cert|service-update|stalled|wraparound"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }}/{{ $labels.node }} has the alarm {{ $labels.kind }}. Run `holdfast status`."
 
       - alert: HoldfastAlarm
-        expr: holdfast_alarm{kind!~"amnesiac|archive-diverged|archive-gap|archive-unrestorable|backup-verify-failed|cannot-lead|commits-lost|connections-full|data-set-aside|data-went-back|databases-read-only|disk|duplicate-name|hook-failed|locale-missing|logins-fail|no-promotion|no-register|pages-damaged|preload-fails|rows-lost|server-cert|service-update|stalled|wraparound|degraded|failover-not-ready"} == 1
+        expr: holdfast_alarm{kind!~"amnesiac|archive-diverged|archive-gap|archive-unrestorable|backup-verify-failed|cannot-lead|commits-lost|connections-full|data-set-aside|data-went-back|databases-read-only|disk|disk-reserve|duplicate-name|hook-failed|locale-missing|logins-fail|no-promotion|no-register|pages-damaged|preload-fails|rows-lost|server-cert|service-update|stalled|wraparound|degraded|failover-not-ready"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

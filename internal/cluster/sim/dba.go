@@ -3,7 +3,7 @@ package sim
 import "github.com/holdfast-db/holdfast/internal/cluster"
 
 // dbaFaults are consequences of ordinary administration that the write probe does not notice.
-var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "break-start", "promote-standby"}
+var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "reach-reserve", "break-start", "promote-standby"}
 
 // dbaState is what those faults leave on a host until it is repaired.
 type dbaState struct {

@@ -34,6 +34,7 @@ var tours = map[string]string{
 	"crashes": `start/pg18 power-cut/5:restore power-cut-two power-cut-all:restore freeze/5 agent-freeze/5 agent-kill postgres-kill partition/15
 		disk-hang/6 lose-disk:failover`,
 	"mistakes": "kill-sessions promote-standby primary-limit:failover",
+	"disks":    "full-disks/lasting full-disks/1+bucket-outage/2:restore full-disks+power-cut/5:failover",
 	"hosts":    "power-cut/2/lasting power-cut-two/2/lasting freeze/standby/lasting partition/lasting",
 	"settings": "read-only/2/lasting node-yaml-typo/2/lasting postgres-conf-typo/lasting unreadable-file/lasting",
 	"sessions": "long-transaction/2/lasting many-connections/2/lasting vacuum-off/2/lasting",

@@ -135,7 +135,7 @@ func (t *term) alarms() alarmTexts {
 		}
 	})
 	if at := t.releasedAt.Load(); why != "" && at != nil && st.Archived <= *at {
-		texts[alarmGap] = "unarchived WAL exceeded postgres.slot_cap or the free disk space and was released; a new base backup starts when archiving resumes"
+		texts[alarmGap] = "unarchived WAL was released, for postgres.slot_cap, for a full disk or by `holdfast disk release-wal`; a new base backup starts when archiving resumes"
 	}
 	return texts
 }

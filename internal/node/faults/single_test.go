@@ -152,3 +152,10 @@ func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
 		}
 	}
 }
+
+func TestForcedFailoverSaysThatCommitsAreLost(t *testing.T) {
+	f := primaryChange(oneNode(), api.Phases{From: "a", To: "b", Forced: true})
+	if !strings.Contains(f.Meaning, "was forced") || strings.Contains(f.Meaning, "was kept") {
+		t.Error(f.Meaning)
+	}
+}
