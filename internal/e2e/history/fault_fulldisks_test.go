@@ -5,8 +5,12 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // full-disks leaves every member 400 MB, and fills a table until the cluster refuses. The undo drops the
@@ -18,19 +22,28 @@ var _ = register(operation{name: "full-disks", kind: fault, roles: primaryOnly, 
 			a.try(func() error { return a.leaveFree(m, 400<<20) })
 		}
 		a.sql("CREATE TABLE IF NOT EXISTS filler (v text)")
-		a.await(recovery, "a refusal for lack of space", func() error {
-			for {
-				_, err := a.query(a.pooledLogin(appDatabase), "INSERT INTO filler SELECT repeat(md5(n::text), 30) FROM generate_series(1, 20000) n")
-				if err != nil && strings.Contains(err.Error(), "disk is nearly full") {
-					return nil
-				} else if err != nil {
-					return err
+		var stop, refused atomic.Bool
+		var filler sync.WaitGroup
+		filler.Go(func() { // it goes on, because the cluster takes writes again whenever it has freed WAL
+			for !stop.Load() && a.ctx.Err() == nil {
+				_, err := a.query(a.pooledLogin(appDatabase), "INSERT INTO filler SELECT repeat(md5(n::text), 30) FROM generate_series(1, 10000) n")
+				if err != nil {
+					refused.CompareAndSwap(false, strings.Contains(err.Error(), "disk is nearly full"))
+					wait.Sleep(a.ctx, 100*time.Millisecond)
 				}
 			}
+		})
+		a.await(recovery, "a refusal for lack of space", func() error {
+			if !refused.Load() {
+				return errors.New("there was none")
+			}
+			return nil
 		})
 		drop := func() { a.sql("DROP TABLE IF EXISTS filler") }
 		dropFirst := choose(a, true, false)
 		return func() {
+			stop.Store(true)
+			filler.Wait()
 			if dropFirst {
 				drop()
 			}

@@ -3,6 +3,7 @@ package reserve
 import (
 	"errors"
 	"os"
+	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
@@ -12,8 +13,8 @@ import (
 )
 
 const (
-	ballastSuffix = ".holdfast-reserve"
-	ballastSize   = 48 << 20 // for two WAL segments, logins and a DROP TABLE
+	ballastPrefix = "holdfast-reserve." // unlike DATA.holdfast-*, it stays
+	ballastSize   = 48 << 20            // for two WAL segments, logins and a DROP TABLE
 )
 
 // ballast is the part of the reserve that other programs cannot take: a file beside the data directory.
@@ -23,7 +24,7 @@ type ballast struct {
 }
 
 func (b *ballast) check(data diskspace.Disk) {
-	path := b.DataDir + ballastSuffix
+	path := filepath.Join(filepath.Dir(b.DataDir), ballastPrefix+filepath.Base(b.DataDir))
 	if data.Free < data.Reserve()/4 {
 		b.placed = false
 		if os.Remove(path) == nil {

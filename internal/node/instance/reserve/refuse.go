@@ -45,8 +45,9 @@ const unguardedSQL = `SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = '
 const guardSQL = `CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON %[2]s FOR EACH %[3]s EXECUTE FUNCTION pg_catalog.holdfast_refuse_write();
 	UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = %[1]d AND tgname = 'holdfast_disk_full'`
 
-const endWritersSQL = `SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE relation = $1 AND mode = 'RowExclusiveLock' AND granted
-	AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+// endWritersSQL counts a table's writers, and ends those that neither have just begun nor only wait for a standby.
+const endWritersSQL = `SELECT count(*), count(*) FILTER (WHERE CASE WHEN xact_start < now() - interval '0.3 s' AND wait_event IS DISTINCT FROM 'SyncRep' THEN pg_terminate_backend(pid) END)
+	FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE relation = $1 AND mode = 'RowExclusiveLock' AND granted AND datname = current_database()`
 
 // refuser puts a trigger on each table while the primary refuses writes, and removes it afterwards.
 // Whether the triggers refuse depends on pgconf.RefuseSetting alone.
@@ -165,12 +166,14 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 func (r *refuser) guardTable(ctx context.Context, c *pgx.Conn, t table) error {
 	statements := fmt.Sprintf(guardSQL, t.OID, t.Name, t.Each)
 	_, err := c.Exec(ctx, statements)
-	for try := 0; try < 3 && session.SQLState(err) == lockNotAvailable; try++ {
-		var ended int
-		if failed := c.QueryRow(ctx, endWritersSQL, t.OID).Scan(&ended); failed != nil || ended == 0 {
+	for try := 0; try < 5 && session.SQLState(err) == lockNotAvailable; try++ {
+		var writers, ended int
+		if failed := c.QueryRow(ctx, endWritersSQL, t.OID).Scan(&writers, &ended); failed != nil || writers == 0 {
 			return errors.Join(err, failed)
 		}
-		r.Log.Warn("ended transactions that write to a nearly full disk", "table", t.Name, "sessions", ended)
+		if ended > 0 {
+			r.Log.Warn("ended transactions that write to a nearly full disk", "table", t.Name, "sessions", ended)
+		}
 		_, err = c.Exec(ctx, statements)
 	}
 	return err
