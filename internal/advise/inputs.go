@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/measure"
+	"github.com/holdfast-db/holdfast/internal/text/jsonsize"
 )
 
 type quantity int
@@ -111,6 +112,14 @@ func (in *Inputs) roundTrip() (Figure, bool) {
 // AddJSON adds the output of a `holdfast measure` command, or a run.json.
 // disk says what a single measured disk is; if it is empty, that is inferred.
 func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
+	const maxMeasurement = 100_000 // objects or list entries; only a run has more
+	isLarge := jsonsize.Of(data).Items > maxMeasurement
+	if isLarge && disk != "" {
+		return notOneDisk(disk)
+	}
+	if isLarge {
+		return in.addRunJSON(name, data)
+	}
 	var doc struct {
 		measure.Report
 		Disks     []measure.Report
@@ -130,7 +139,7 @@ func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
 	case doc.Steps != nil:
 		return in.addDisk(name, doc.Report, disk)
 	case disk != "":
-		return fmt.Errorf("%s= applies to the measurement of one disk; remove it", disk)
+		return notOneDisk(disk)
 	case len(doc.Disks) > 0:
 		return in.addDisks(name, doc.Disks)
 	case doc.CPU != nil && plausible(doc.CPU.SingleMs) && plausible(doc.CPU.QuorumMs):
@@ -141,13 +150,21 @@ func (in *Inputs) AddJSON(name string, data []byte, disk Disk) error {
 		in.used = append(in.used, fmt.Sprintf("%s: a round trip of %s between the database servers", name, duration(doc.TCP.P50Ms)))
 		return nil
 	case doc.Cells != nil:
-		run, err := result.Decode(data)
-		if err != nil {
-			return err
-		}
-		return in.addRun(name, run)
+		return in.addRunJSON(name, data)
 	}
 	return errors.New("it has no flush, commit or TCP round trip; " + hint)
+}
+
+func notOneDisk(disk Disk) error {
+	return fmt.Errorf("%s= applies to the measurement of one disk; remove it", disk)
+}
+
+func (in *Inputs) addRunJSON(name string, data []byte) error {
+	run, err := result.Decode(data)
+	if err != nil {
+		return err
+	}
+	return in.addRun(name, run)
 }
 
 func (in *Inputs) addCPU(name string, cpu measure.PostgresCPU) {

@@ -2,6 +2,7 @@ package advise
 
 import (
 	"encoding/json"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -52,5 +53,18 @@ func TestRunOnOneDiskIsRefused(t *testing.T) {
 	run := &result.Run{Place: &result.Place{Caveats: []string{result.CaveatOneDisk}}}
 	if err := new(Inputs).addRun("run", run); err == nil || !strings.Contains(err.Error(), "one file system") {
 		t.Error(err)
+	}
+}
+
+func TestDenseMeasurementIsRefused(t *testing.T) {
+	data := []byte(`{"disks":[` + strings.Repeat("{},", 1<<20) + "{}]}")
+	for _, disk := range []Disk{"", Local} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		err := new(Inputs).AddJSON("disks.json", data, disk)
+		runtime.ReadMemStats(&after)
+		if used := after.TotalAlloc - before.TotalAlloc; err == nil || used > uint64(len(data)) {
+			t.Errorf("disk %q: got %v, and %d bytes were allocated for %d", disk, err, used, len(data))
+		}
 	}
 }

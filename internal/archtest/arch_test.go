@@ -63,7 +63,7 @@ var onlyStandard = map[string][]string{
 	"internal/cluster":        nil,
 	"internal/lab/disk":       nil, // the pure model; its subpackages are adapters
 	"internal/lab/history":    nil,
-	"internal/lab/result":     {"internal/sys/atomicfile", "internal/measure/stats"},
+	"internal/lab/result":     {"internal/sys/atomicfile", "internal/measure/stats", "internal/text/jsonsize"},
 	"internal/measure/stats":  nil,
 	"internal/lab/check":      {"internal/lab/history"},
 }

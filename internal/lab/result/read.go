@@ -11,13 +11,21 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/text/jsonsize"
 )
 
 // FileName is the name of the result within a run folder.
 const FileName = "run.json"
 
-// MaxBytes is the size limit of a run.json that Read accepts.
-const MaxBytes = 512 << 20
+// The limits of a run.json. A cell takes hundreds of bytes in memory, even if it is empty.
+const (
+	MaxBytes = 512 << 20
+	MaxCells = 100_000
+)
+
+// MaxSize limits the content of a run.json.
+var MaxSize = jsonsize.Size{Values: 20_000_000, Items: 4_000_000}
 
 // SchemaError says that a run was written by a newer holdfast.
 type SchemaError struct {
@@ -90,7 +98,7 @@ func Read(path string) (*Run, error) {
 		return nil, fmt.Errorf("read the run: %w", err)
 	}
 	if len(data) > MaxBytes {
-		return nil, fmt.Errorf("read the run: %s exceeds the limit of %d MiB", file, MaxBytes>>20)
+		return nil, fmt.Errorf("read the run: %s exceeds the limit of %d MiB; %s", file, MaxBytes>>20, splitStudy)
 	}
 	run, err := Decode(data)
 	return run, withPath(err, file)
@@ -133,6 +141,9 @@ func Decode(data []byte) (*Run, error) {
 	case *head.Schema < 1:
 		return nil, formatError(data, 0, fmt.Sprintf("schema %d is invalid", *head.Schema))
 	}
+	if err := checkSize(data); err != nil {
+		return nil, &ValidationError{Where: "the run", Problem: fmt.Sprintf("has %v; %s", err, splitStudy)}
+	}
 	var run Run
 	if err := json.Unmarshal(data, &run); err != nil {
 		return nil, decodeError(data, err)
@@ -145,6 +156,23 @@ func Decode(data []byte) (*Run, error) {
 	}
 	deriveLegacyFields(&run)
 	return &run, nil
+}
+
+const splitStudy = "check that it is the right file, or split the study into several runs"
+
+// checkSize refuses valid JSON that would take too much memory as a Run.
+func checkSize(data []byte) error {
+	size := jsonsize.Of(data)
+	if size.Items > MaxCells {
+		var doc struct {
+			Cells []struct{} `json:"cells"` // takes no memory
+		}
+		_ = json.Unmarshal(data, &doc) // Decode reports a wrong type
+		if len(doc.Cells) > MaxCells {
+			return fmt.Errorf("more than the limit of %d cells", MaxCells)
+		}
+	}
+	return size.Within(MaxSize)
 }
 
 // rejectNulls rejects null metrics. The decoder would turn them into zeros that nobody measured.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -263,4 +264,25 @@ func FuzzDecode(f *testing.F) {
 		result.Summarise(run)
 		result.Exit(run)
 	})
+}
+
+// A few bytes of JSON can stand for a struct of hundreds. Decode must refuse them before it allocates those.
+func TestDenseRunIsRefused(t *testing.T) {
+	const cell = `{"schema":1,"cells":[{"experiment":"x","verdict":"held",`
+	for want, text := range map[string]string{
+		"limit of 100000 cells":                    `{"schema":1,"cells":[` + strings.Repeat("{},", result.MaxCells) + "0]}",
+		"limit of 4000000 objects or list entries": cell + `"events":[` + strings.Repeat("0,", result.MaxSize.Items) + "0]}]}",
+	} {
+		data := []byte(text)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := result.Decode(data)
+		runtime.ReadMemStats(&after)
+		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "split the study") {
+			t.Errorf("got %v, want the %s", err, want)
+		}
+		if used := after.TotalAlloc - before.TotalAlloc; used > uint64(len(data)) {
+			t.Errorf("%s: %d bytes were allocated for %d", want, used, len(data))
+		}
+	}
 }
