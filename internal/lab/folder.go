@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -70,7 +71,7 @@ type savedFlags struct {
 func SavedFlags(dir string) (map[string]string, error) {
 	name := filepath.Join(dir, flagsFile)
 	var saved savedFlags
-	data, err := os.ReadFile(name)
+	data, err := config.ReadFile(name)
 	if err == nil {
 		err = json.Unmarshal(data, &saved)
 	}

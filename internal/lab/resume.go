@@ -50,7 +50,7 @@ func Interrupted(dir string) (*result.Run, *config.Study, error) {
 		return nil, nil, fmt.Errorf("the run in %s %w: view it with `holdfast lab report %s`", dir, ErrFinished, dir)
 	}
 	name := filepath.Join(dir, StudyFile)
-	data, err := os.ReadFile(name)
+	data, err := config.ReadFile(name)
 	if err != nil {
 		return nil, nil, fmt.Errorf("the run in %s cannot be resumed without its study: %w", dir, err)
 	}
@@ -109,7 +109,7 @@ func Extend(dir string, s *config.Study, env map[string]string) (*result.Run, *c
 		return Interrupted(dir) // what it had before comes first
 	}
 	name := filepath.Join(dir, StudyFile)
-	data, err := os.ReadFile(name)
+	data, err := config.ReadFile(name)
 	if err != nil {
 		return nil, nil, fmt.Errorf("add to the run in %s: %w", dir, err)
 	}

@@ -367,6 +367,21 @@ func TestInconsistent(t *testing.T) {
 	}
 }
 
+func TestScatteredIDs(t *testing.T) {
+	var h events
+	for i := range uint64(maxLanes + 1) {
+		h = append(h, history.Event{Kind: history.KindIntent, ID: 2*i + 1})
+	}
+	within := h[:maxLanes]
+	l, err := Read(&within)
+	if err != nil || l.Attempted(2, 7) != 3 || l.Attempted(0, 1<<63) != maxLanes {
+		t.Errorf("ids within the limit: %v", err)
+	}
+	if _, err := Read(&h); !errors.Is(err, ErrInconsistent) {
+		t.Errorf("ids past the limit: %v", err)
+	}
+}
+
 type broken struct {
 	events
 	err error

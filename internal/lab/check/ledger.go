@@ -63,6 +63,9 @@ type lane struct {
 	chunks []*chunk
 }
 
+// maxLanes bounds memory: three bytes of a history can begin a lane, which takes a chunk.
+const maxLanes = 10_000
+
 func (l *lane) word(i uint64) *uint64 { return &l.chunks[i/chunkLen].word[i%chunkLen] }
 func (l *lane) took(i uint64) *uint32 { return &l.chunks[i/chunkLen].took[i%chunkLen] }
 
@@ -147,6 +150,9 @@ func (l *Ledger) intent(id uint64, at int64) error {
 		return fmt.Errorf("%w: write %d was attempted twice", ErrInconsistent, id)
 	}
 	if i < 0 || id != l.lanes[i].base+l.lanes[i].n {
+		if len(l.lanes) == maxLanes {
+			return fmt.Errorf("%w: its ids form more than the limit of %d ranges, but a driver numbers its writes consecutively", ErrInconsistent, maxLanes)
+		}
 		i++
 		l.lanes = slices.Insert(l.lanes, i, &lane{base: id})
 	}
@@ -172,6 +178,18 @@ func (l *Ledger) find(id uint64) (*uint64, *uint32) {
 	}
 	ln := l.lanes[i]
 	return ln.word(id - ln.base), ln.took(id - ln.base)
+}
+
+// Attempted returns how many writes had an id in the inclusive range.
+func (l *Ledger) Attempted(from, to uint64) (n uint64) {
+	first := sort.Search(len(l.lanes), func(i int) bool { return l.lanes[i].base+l.lanes[i].n-1 >= from })
+	for _, ln := range l.lanes[first:] {
+		if ln.base > to {
+			break
+		}
+		n += min(to, ln.base+ln.n-1) - max(from, ln.base) + 1
+	}
+	return n
 }
 
 // Survived adds the ids that were read from a source, in any order, an id as

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/text/jsonsize"
 )
 
 // Survivors are the ids that were found, by where they were read: runs of
@@ -92,8 +93,12 @@ func (s *Survivors) Write(dir, historyFile string) (err error) {
 	return nil
 }
 
-// maxSurvivorsJSON bounds what a survivors file may unpack to.
-const maxSurvivorsJSON = 1 << 30
+// maxSurvivorsJSON and maxSurvivorsSize bound what a survivors file may unpack to.
+const maxSurvivorsJSON = 256 << 20
+
+var maxSurvivorsSize = jsonsize.Size{Values: 10_000_000, Items: 10_000_000}
+
+const restoreEvidence = "restore the file from a copy of the run"
 
 func readSurvivors(dir, historyFile string) (*Survivors, error) {
 	name := filepath.Join(dir, survivorsFile(historyFile))
@@ -114,9 +119,15 @@ func decodeSurvivors(r io.Reader) (*Survivors, error) {
 	if err != nil {
 		return nil, err
 	}
-	data, err := io.ReadAll(io.LimitReader(z, maxSurvivorsJSON))
+	data, err := io.ReadAll(io.LimitReader(z, maxSurvivorsJSON+1))
 	if err != nil {
 		return nil, err
+	}
+	if len(data) > maxSurvivorsJSON {
+		return nil, fmt.Errorf("they unpack to more than the limit of %d MiB; %s", maxSurvivorsJSON>>20, restoreEvidence)
+	}
+	if err := jsonsize.Of(data).Within(maxSurvivorsSize); err != nil {
+		return nil, fmt.Errorf("%w; %s", err, restoreEvidence)
 	}
 	var s Survivors
 	if err := json.Unmarshal(data, &s); err != nil {
@@ -148,6 +159,25 @@ func decodeSurvivors(r io.Reader) (*Survivors, error) {
 // maxSurvivors keeps a damaged file from keeping the checker busy for ever.
 const maxSurvivors = 1 << 32
 
+// maxUnattempted limits the ids of the survivors that no write of the history had. Each takes memory.
+const maxUnattempted = 5_000_000
+
+// checkAgainst refuses survivors that would take far more time or memory than their history.
+func (s *Survivors) checkAgainst(ledger *check.Ledger) error {
+	const readings = 8 // four, each with room for duplicates
+	var ids, unattempted uint64
+	for _, set := range s.Sets {
+		for _, r := range set.Runs {
+			ids += r[1] - r[0] + 1
+			unattempted += r[1] - r[0] + 1 - ledger.Attempted(r[0], r[1])
+		}
+	}
+	if unattempted > maxUnattempted || ids > maxUnattempted+readings*ledger.Attempted(0, math.MaxUint64) {
+		return fmt.Errorf("the survivors have more than the limit of %d ids that the history does not explain; %s", maxUnattempted, restoreEvidence)
+	}
+	return nil
+}
+
 // Judgement is what a cell's evidence says.
 type Judgement struct {
 	Findings     *check.Findings
@@ -172,6 +202,9 @@ func Judge(dir, historyFile string, promise *result.Promise) (*Judgement, error)
 	ledger, err := check.Read(h)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", historyFile, err)
+	}
+	if err := s.checkAgainst(ledger); err != nil {
+		return nil, fmt.Errorf("judge %s: %w", historyFile, err)
 	}
 	for _, set := range s.Sets {
 		ledger.Survived(set.Source, set.all())

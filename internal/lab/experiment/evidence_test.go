@@ -119,4 +119,12 @@ func TestJudge(t *testing.T) {
 	if _, err := Judge(dir, name, nil); err == nil || !strings.Contains(err.Error(), "promise") {
 		t.Errorf("without a promise: %v", err)
 	}
+
+	s.Sets[0].Runs = [][2]uint64{{1, 1 << 32}} // a few bytes for more ids than any memory holds
+	if err := s.Write(dir, name); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Judge(dir, name, nothing); err == nil || !strings.Contains(err.Error(), "limit of 5000000 ids") {
+		t.Errorf("with a huge range: %v", err)
+	}
 }
