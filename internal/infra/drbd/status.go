@@ -68,6 +68,10 @@ func (d PeerDevice) Replicating() bool {
 // ParseStatus reads the text form, with or without --verbose and --statistics,
 // or DRBD 9's JSON. It returns no resources for empty output.
 func ParseStatus(data []byte) ([]Resource, error) {
+	const maxEntries = 1_000_000 // each can become a Resource; a real one has about 200
+	if bytes.Count(data, []byte("\n"))+bytes.Count(data, []byte(",")) > maxEntries {
+		return nil, fmt.Errorf("more than the limit of %d lines and commas; give the status of fewer resources", maxEntries)
+	}
 	var resources []Resource
 	var err error
 	if bytes.HasPrefix(bytes.TrimSpace(data), []byte("[")) {

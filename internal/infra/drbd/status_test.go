@@ -2,6 +2,7 @@ package drbd
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 )
 
@@ -61,4 +62,12 @@ func FuzzParseStatus(f *testing.F) {
 			t.Errorf("resources %v beside the error %v", resources, err)
 		}
 	})
+}
+
+func TestParseStatusLimit(t *testing.T) {
+	for _, text := range []string{"[" + strings.Repeat("{},", 1_000_001) + "{}]", strings.Repeat("r role:Primary\n", 1_000_001)} {
+		if _, err := ParseStatus([]byte(text)); err == nil || !strings.Contains(err.Error(), "limit of 1000000") {
+			t.Errorf("%.20s: %v", text, err)
+		}
+	}
 }

@@ -48,7 +48,7 @@ func treesAt(t tree, key string) (found []tree) {
 
 // parseScalar reads YAML that is embedded in a string. It returns nil if that is invalid.
 func parseScalar(source string) any {
-	value, _ := parseYAML(source)
+	value, _ := new(usage).parseYAML(source)
 	return value
 }
 
@@ -88,21 +88,42 @@ var (
 	restoreBraces = strings.NewReplacer("\ue000", "{", "\ue001", "}", "\ue002", `\"`)
 )
 
-// parse reads a YAML or JSON stream as kubectl does. A broken document is
-// reported if it is needed, or if strict is set and it is no template.
+// parse reads a YAML or JSON stream as kubectl does. A broken document is reported if it is
+// needed, or if strict is set and it is no template. Content past a limit is always reported.
 func parse(name, content string, strict bool) parsed {
-	if documents, ok := parseJSON(content); ok {
-		return parsed{documents: documents}
+	documents, err := parseJSON(content)
+	p := parsed{documents: documents}
+	if err != nil && !isLimit(err) {
+		p, err = parseYAMLStream(name, content, strict)
 	}
-	var p parsed
-	lines := strings.Split(content, "\n")
-	for from, to := 0, 1; from < len(lines); from, to = to, to+1 {
-		for to < len(lines) && !separator.MatchString(lines[to]) {
-			to++
+	if err == nil && countItems(p.documents) > maxObjects {
+		err = errTooManyObjects
+	}
+	if err != nil {
+		return parsed{broken: []error{fmt.Errorf("%s: %w", name, err)}}
+	}
+	return p
+}
+
+// parseYAMLStream fails only if content is past a limit.
+func parseYAMLStream(name, content string, strict bool) (p parsed, err error) {
+	if strings.Count(content, "\n") > maxLines {
+		return p, tooLarge("the file has more than the limit of %d lines", maxLines)
+	}
+	sources := splitDocuments(content)
+	if len(sources) > maxObjects {
+		return p, errTooManyObjects
+	}
+	var u usage
+	next := 0 // the number of lines above the next document
+	for _, source := range sources {
+		offset := next
+		next += strings.Count(source, "\n")
+		document, err := u.parseYAML(source)
+		if isLimit(err) {
+			return p, err
 		}
-		source := strings.Join(lines[from:to], "\n") + "\n"
-		document, err := parseYAML(source)
-		isTemplate := controlFlow.MatchString(source) || err != nil && strings.Contains(source, "{{")
+		isTemplate := hasControlFlow(source) || err != nil && strings.Contains(source, "{{")
 		if err == nil && !isTemplate && !hasPastedKey(document) {
 			p.documents = append(p.documents, document)
 			continue
@@ -116,31 +137,82 @@ func parse(name, content string, strict bool) parsed {
 		case isTemplate && err != nil:
 		case err == nil && !isNeeded:
 			p.documents = append(p.documents, document)
+		case len(p.broken) == maxBroken:
 		case strict || isNeeded:
-			p.broken = append(p.broken, explainSyntax(name, source, from, err))
+			p.broken = append(p.broken, explainSyntax(name, source, offset, err))
 		}
 	}
-	return p
+	return p, nil
 }
 
-func parseJSON(content string) (documents []any, ok bool) {
+// splitDocuments cuts a YAML stream before each separator. Every part ends with a newline.
+func splitDocuments(content string) (sources []string) {
+	var from, at int
+	for line := range strings.Lines(content) {
+		if at > 0 && strings.HasPrefix(line, "---") && separator.MatchString(line) {
+			sources, from = append(sources, content[from:at]), at
+		}
+		at += len(line)
+	}
+	return append(sources, content[from:]+"\n")
+}
+
+func hasControlFlow(source string) bool {
+	mayHave := strings.Contains(source, "{{") || strings.Contains(source, "{%") || strings.Contains(source, "#%") // the expression is slow
+	return mayHave && controlFlow.MatchString(source)
+}
+
+func parseJSON(content string) (documents []any, err error) {
+	var u usage
 	decoder := json.NewDecoder(strings.NewReader(content))
-	for {
-		var document any
-		if err := decoder.Decode(&document); err != nil {
-			return documents, errors.Is(err, io.EOF)
+	for len(documents) <= maxObjects {
+		var data json.RawMessage
+		if err := decoder.Decode(&data); errors.Is(err, io.EOF) {
+			return documents, nil
+		} else if err != nil {
+			return nil, err
+		}
+		document, err := u.decodeJSON(data)
+		if err != nil {
+			return nil, err
 		}
 		documents = append(documents, document)
 	}
+	return nil, errTooManyObjects
 }
 
-func parseYAML(source string) (document any, err error) {
-	data, err := yaml.YAMLToJSON([]byte(placeholder.ReplaceAllStringFunc(source, hideBraces.Replace)))
+func (u *usage) decodeJSON(data []byte) (document any, err error) {
+	if err := u.addJSON(data); err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(data, &document)
+	return document, err
+}
+
+// parseYAML reads one document.
+func (u *usage) parseYAML(source string) (any, error) {
+	if countMarks(source) > maxMarks {
+		return u.parseList(source)
+	}
+	return u.parseWhole(source)
+}
+
+// parseWhole gives all of source to the YAML parser at once.
+func (u *usage) parseWhole(source string) (any, error) {
+	if countMarks(source) > maxMarks {
+		return nil, errLargeDocument
+	}
+	if strings.Contains(source, "${") || strings.Contains(source, "{{") { // the expression is slow
+		source = placeholder.ReplaceAllStringFunc(source, hideBraces.Replace)
+	}
+	if err := u.addYAML([]byte(source)); err != nil {
+		return nil, err
+	}
+	data, err := yaml.YAMLToJSON([]byte(source))
 	if err != nil {
 		return nil, err
 	}
-	err = json.Unmarshal([]byte(restoreBraces.Replace(string(data))), &document)
-	return document, err
+	return u.decodeJSON([]byte(restoreBraces.Replace(string(data))))
 }
 
 // hasPastedKey finds a key that begins with a non-breaking space or the like.

@@ -153,6 +153,9 @@ func (inv *Inventory) addBuilds(r *repository, names []string, strict bool) erro
 	for _, name := range names {
 		b := r.newBuild()
 		objects := b.followFlux(b.render(name))
+		if b.rendered > maxRendered {
+			return fmt.Errorf("%s includes more than the limit of %d files and objects; look for a base that is included many times, or check one overlay at a time", name, maxRendered)
+		}
 		for i, m := range objects {
 			objects[i] = b.withValueFiles(m)
 		}

@@ -65,18 +65,26 @@ type build struct {
 	applied map[string]bool // the Flux Kustomizations that were followed
 	unread  []gap           // resources that are remote or missing
 	orphans []string        // patches for a Cluster that is not in the input
+	// rendered counts files and objects each time that they are included. Bases that include
+	// each other twice would otherwise double the work at every level.
+	rendered int
 }
 
 func (b *build) read(name string) []any {
 	b.used[name] = true
-	return b.file(name).documents
+	documents := b.file(name).documents
+	b.rendered += max(1, countItems(documents))
+	if b.rendered > maxRendered {
+		return nil
+	}
+	return documents
 }
 
 // render returns the objects of a file, a kustomization or a plain directory.
 func (b *build) render(path string) (objects []manifest) {
 	info, err := os.Stat(path)
 	switch {
-	case err != nil:
+	case err != nil || b.rendered > maxRendered:
 		return nil
 	case !info.IsDir() && slices.Contains(kustomizationNames, filepath.Base(path)):
 		return b.kustomize(path, nil)
@@ -97,7 +105,7 @@ func (b *build) render(path string) (objects []manifest) {
 // kustomize applies a kustomization. A component gets the objects of its user.
 func (b *build) kustomize(file string, objects []manifest) []manifest {
 	canonical, _ := filepath.EvalSymlinks(file)
-	if b.active[canonical] {
+	if b.active[canonical] || b.rendered > maxRendered {
 		return objects
 	}
 	b.active[canonical] = true
