@@ -3,8 +3,8 @@
 package audit
 
 import (
-	"cmp"
 	"slices"
+	"sort"
 )
 
 // Severity ranks a finding.
@@ -63,60 +63,100 @@ type Report struct {
 	Databases  []Database   `json:"databases,omitzero"`
 	Findings   []Finding    `json:"findings"`
 	NotChecked []NotChecked `json:"not_checked"`
+
+	// These give positions in the lists, so that adding to a long report stays cheap. That of
+	// a finding counts from the first of its severity.
+	findingAt  map[findingKey]int
+	skippedAt  map[[2]string]int
+	databaseAt map[[4]string]int
+}
+
+// wording is what a finding says of its objects.
+type wording struct {
+	check                     string
+	severity                  Severity
+	problem, consequence, fix string
+}
+
+func (f Finding) wording() wording {
+	return wording{f.Check, f.Severity, f.Problem, f.Consequence, f.Fix}
+}
+
+// findingKey has either an object or a cause.
+type findingKey struct {
+	wording
+	object, cause string
 }
 
 // NewReport returns a report without findings.
 func NewReport() *Report {
-	return &Report{Schema: 1, Findings: []Finding{}, NotChecked: []NotChecked{}}
+	return &Report{Schema: 1, Findings: []Finding{}, NotChecked: []NotChecked{},
+		findingAt: map[findingKey]int{}, skippedAt: map[[2]string]int{}, databaseAt: map[[4]string]int{}}
 }
 
 // Add records a finding. It joins an equal one of the same object or cause. Risks stay ahead of warnings.
 func (r *Report) Add(f Finding) {
-	for i, have := range r.Findings {
-		sameCause := f.Cause != "" && have.Cause == f.Cause
-		if have.readsLike(f) && (sameCause || have.Object == f.Object) {
-			r.Findings[i] = have.join(f)
-			return
+	first := sort.Search(len(r.Findings), func(i int) bool { return r.Findings[i].Severity >= f.Severity })
+	end := sort.Search(len(r.Findings), func(i int) bool { return r.Findings[i].Severity > f.Severity })
+	keys := []findingKey{{wording: f.wording(), object: f.Object}}
+	if f.Cause != "" {
+		keys = append(keys, findingKey{wording: f.wording(), cause: f.Cause})
+	}
+	at := end
+	for _, key := range keys {
+		if i, ok := r.findingAt[key]; ok {
+			at = min(at, first+i)
 		}
 	}
+	if at < end {
+		r.Findings[at].join(f)
+		return
+	}
+	for _, key := range keys {
+		r.findingAt[key] = end - first
+	}
 	r.AtRisk = r.AtRisk || f.Severity == Risk
-	at, _ := slices.BinarySearchFunc(r.Findings, f, func(have, f Finding) int {
-		return cmp.Or(cmp.Compare(have.Severity, f.Severity), -1)
-	})
-	r.Findings = slices.Insert(r.Findings, at, f)
+	r.Findings = slices.Insert(r.Findings, end, f.withOwnLists())
 }
 
 // Distinct returns the findings as the text shows them: those that differ only in their objects are one.
 func (r *Report) Distinct() []Finding {
 	var distinct []Finding
+	at := map[wording]int{}
 	for _, f := range r.Findings {
-		if i := slices.IndexFunc(distinct, f.readsLike); i >= 0 {
-			distinct[i] = distinct[i].join(f)
+		if i, ok := at[f.wording()]; ok {
+			distinct[i].join(f)
 		} else {
-			distinct = append(distinct, f)
+			at[f.wording()] = len(distinct)
+			distinct = append(distinct, f.withOwnLists())
 		}
 	}
 	return distinct
 }
 
-func (f Finding) readsLike(o Finding) bool {
-	return f.Check == o.Check && f.Severity == o.Severity && f.Problem == o.Problem && f.Consequence == o.Consequence && f.Fix == o.Fix
-}
-
-func (f Finding) join(o Finding) Finding {
-	f.Also = union([]string{f.Object}, f.Also, []string{o.Object}, o.Also)[1:]
-	f.Sources, f.Commands = union(f.Sources, o.Sources), union(f.Commands, o.Commands)
+// withOwnLists returns a copy that join can append to.
+func (f Finding) withOwnLists() Finding {
+	f.Also, f.Sources, f.Commands = slices.Clip(f.Also), slices.Clip(f.Sources), slices.Clip(f.Commands)
 	return f
 }
 
-// union returns a new list with each item once, in the order given.
-func union(lists ...[]string) (all []string) {
-	for _, item := range slices.Concat(lists...) {
-		if !slices.Contains(all, item) {
-			all = append(all, item)
+func (f *Finding) join(o Finding) {
+	for _, object := range append([]string{o.Object}, o.Also...) {
+		if object != f.Object {
+			f.Also = appendNew(f.Also, object)
 		}
 	}
-	return all
+	f.Sources, f.Commands = appendNew(f.Sources, o.Sources...), appendNew(f.Commands, o.Commands...)
+}
+
+// appendNew appends the items that list lacks.
+func appendNew(list []string, items ...string) []string {
+	for _, item := range items {
+		if !slices.Contains(list, item) {
+			list = append(list, item)
+		}
+	}
+	return list
 }
 
 // Skip records that something was not checked. Each reason gets one entry.
@@ -128,22 +168,24 @@ func (r *Report) SkipTopic(topic, object, why string) {
 }
 
 func (r *Report) skip(n NotChecked) {
-	for i, have := range r.NotChecked {
-		if have.topic == n.topic && have.Why == n.Why {
-			r.NotChecked[i].Also = union([]string{have.object}, have.Also, []string{n.object})[1:]
-			return
-		}
+	key := [2]string{n.topic, n.Why}
+	i, ok := r.skippedAt[key]
+	switch {
+	case !ok:
+		r.skippedAt[key] = len(r.NotChecked)
+		r.NotChecked = append(r.NotChecked, n)
+	case r.NotChecked[i].object != n.object:
+		r.NotChecked[i].Also = appendNew(r.NotChecked[i].Also, n.object)
 	}
-	r.NotChecked = append(r.NotChecked, n)
 }
 
 // List records a database. One that several overlays render alike is listed once.
 func (r *Report) List(d Database) {
-	for i, have := range r.Databases {
-		if have.Object == d.Object && have.File == d.File && have.Type == d.Type && have.Why == d.Why {
-			r.Databases[i].Sources = union(have.Sources, d.Sources)
-			return
-		}
+	key := [4]string{d.Object, d.File, d.Type, d.Why}
+	if i, ok := r.databaseAt[key]; ok {
+		r.Databases[i].Sources = appendNew(r.Databases[i].Sources, d.Sources...)
+		return
 	}
+	r.databaseAt[key], d.Sources = len(r.Databases), slices.Clip(d.Sources)
 	r.Databases = append(r.Databases, d)
 }

@@ -28,16 +28,21 @@ func Clean(s string) string {
 // Continuation lines are indented. An ellipsis marks text that was cut.
 func Fit(s string, maxLines int) string {
 	var b strings.Builder
-	s = Clean(s)
-	for ; maxLines > 1 && ansi.StringWidth(s) > Width; maxLines-- {
-		line := ansi.Truncate(s, Width, "")
+	const lookAhead = 10 * Width // bytes; measuring all the rest for each line would take quadratic time
+	var indent string
+	for s = Clean(s); maxLines > 1; maxLines-- {
+		head := indent + s[:min(len(s), lookAhead)]
+		if ansi.StringWidth(head) <= Width {
+			break
+		}
+		line := ansi.Truncate(head, Width, "")
 		if i := strings.LastIndexByte(line, ' '); i > len(line)/2 {
 			line = line[:i]
 		}
 		b.WriteString(line + "\n")
-		s = "  " + strings.TrimLeft(s[len(line):], " ")
+		s, indent = strings.TrimLeft(s[len(line)-len(indent):], " "), "  "
 	}
-	return b.String() + ansi.Truncate(s, Width, "…") + "\n"
+	return b.String() + ansi.Truncate(indent+s, Width, "…") + "\n"
 }
 
 // Tail cleans s and keeps at most its last width columns, which suits paths.

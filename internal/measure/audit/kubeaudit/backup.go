@@ -68,7 +68,7 @@ func (k checker) backup(c cluster) {
 	default:
 		k.add(audit.Risk, "no-backup", c.object, "No WAL archive or backup is configured.",
 			"A dropped table, a deleted Cluster or the loss of the site cannot be undone.", addArchive)
-		for _, s := range k.schedules.items {
+		for _, s := range k.schedules.near(c.object) {
 			if k.belongsTo(s, c) && !s.Spec.Suspend {
 				k.add(audit.Risk, "backup-method", s.object, "The method is "+cmp.Or(s.Spec.Method, "barmanObjectStore (the default)")+", but the Cluster is not configured for it.",
 					"Every scheduled backup fails.", "Give the Cluster an archive first.")
@@ -102,7 +102,7 @@ func (k checker) pluginArchive(c cluster, p clusterPlugin) archive {
 	if a.object != "" {
 		a.plugin = barmanPlugin
 	}
-	for _, s := range closest(c.object, k.stores.items, func(s objectStore) bool { return s.name() == a.object && s.sameNamespace(c.object) }) {
+	for _, s := range closest(c.object, k.stores.near(c.object), func(s objectStore) bool { return s.name() == a.object && s.sameNamespace(c.object) }) {
 		a.store, a.lastBackup = &s.Spec.Configuration, s.Status.ServerRecoveryWindow[a.serverName].LastSuccessfulBackupTime
 	}
 	return a
@@ -141,7 +141,7 @@ func (k checker) archiving(c cluster, a archive) {
 	case a.plugin != barmanPlugin || a.store != nil:
 	case a.object == "":
 		k.add(audit.Risk, "object-store-missing", c.object, "The Barman Cloud plugin has no barmanObjectName parameter.", "Nothing is archived.", fix)
-	case slices.ContainsFunc(k.stores.items, func(s objectStore) bool {
+	case slices.ContainsFunc(k.stores.near(c.object), func(s objectStore) bool {
 		return s.sameNamespace(c.object) && (s.from.doubt != "" || hasVariable(s.name()) != hasVariable(a.object) && s.from.root == c.from.root)
 	}):
 		k.skip("ObjectStore", c.object, "its name is not known before it is rendered")
@@ -150,11 +150,25 @@ func (k checker) archiving(c cluster, a archive) {
 	}
 }
 
+// archivingTo returns the clusters that are known to archive to a folder.
+func (k checker) archivingTo(folder string) []cluster {
+	if k.byFolder == nil {
+		k.byFolder = map[string][]cluster{}
+		for _, c := range k.clusters.items {
+			its := k.archiveOf(c).folder()
+			if its != "" && k.doubtOf(c.object) == "" {
+				k.byFolder[its] = append(k.byFolder[its], c)
+			}
+		}
+	}
+	return k.byFolder[folder]
+}
+
 // sharedArchive reports a folder that two clusters write to, or that a cluster both restores from and writes to.
 func (k checker) sharedArchive(c cluster, a archive) {
 	const fix = "Give each Cluster a serverName or a destinationPath of its own, then take a new base backup."
-	for _, other := range k.clusters.items {
-		if other.key() == c.key() || k.doubtOf(other.object) != "" || !a.sameAs(k.archiveOf(other)) {
+	for _, other := range k.archivingTo(a.folder()) {
+		if other.key() == c.key() || !a.sameAs(k.archiveOf(other)) {
 			continue
 		}
 		consequence := "The second to start cannot archive, or they overwrite each other's WAL, and a restore can return the wrong database."
@@ -206,7 +220,7 @@ func (k checker) backupState(c cluster, a archive, schedules []cron.Schedule) {
 	last, _ := time.Parse(time.RFC3339, c.Status.LastSuccessfulBackup)
 	last = later(last, a.lastBackup)
 	var lastFailure time.Time
-	for _, b := range k.backups.items {
+	for _, b := range k.backups.near(c.object) {
 		switch {
 		case b.Spec.Cluster.Name != c.name() || !b.sameNamespace(c.object):
 		case b.Status.Phase == "completed":

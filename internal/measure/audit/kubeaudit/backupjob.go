@@ -12,6 +12,8 @@ type backupJob struct {
 	object
 	hosts []string // empty if the input does not show them
 	local bool     // it runs in the server's own pod
+	// targets has, for each host, the keys of the closest databases that answer to it.
+	targets [][]string
 }
 
 var (
@@ -24,12 +26,13 @@ var (
 )
 
 // backupJobs finds what may dump a database again and again.
-func (k checker) backupJobs() (jobs []backupJob) {
+func (k checker) backupJobs(all *list[database]) (jobs []backupJob) {
 	for _, w := range k.workloads.items {
 		if w.Spec.Suspend || w.replicas() == 0 || w.from.unlisted || w.isPart() {
 			continue
 		}
 		if job, ok := k.backupJobOf(w); ok {
+			job.resolveHosts(all)
 			jobs = append(jobs, job)
 		}
 	}
@@ -77,44 +80,51 @@ const (
 	certainly
 )
 
-// covers says whether the job backs up d. Of several databases that fit, it means the closest in the repository.
-func (j backupJob) covers(d database, all []database) certainty {
-	isAmongClosest := func(fits func(database) bool) bool {
-		return slices.ContainsFunc(closest(j.object, all, fits), func(o database) bool { return o.key() == d.key() })
+// resolveHosts sets targets. Of several databases that fit, a host means the closest in the repository.
+func (j *backupJob) resolveHosts(all *list[database]) {
+	for _, host := range j.hosts {
+		var candidates []database
+		// NAME, NAME.NAMESPACE.svc and POD.NAME resolve as the cluster's DNS would for the job.
+		labels := strings.Split(host, ".")
+		for i, label := range labels[:min(2, len(labels))] {
+			target := j.object
+			if i+1 < len(labels) {
+				target.Metadata.Namespace = labels[i+1]
+			}
+			for _, d := range all.near(target) {
+				if slices.Contains(d.hosts, label) && d.sameNamespace(target) {
+					candidates = append(candidates, d)
+				}
+			}
+		}
+		var keys []string
+		for _, d := range closest(j.object, candidates, func(database) bool { return true }) {
+			keys = append(keys, d.key())
+		}
+		j.targets = append(j.targets, keys)
 	}
+}
+
+// covers says whether the job backs up d, which has this key.
+func (j *backupJob) covers(d *database, key string) certainty {
+	isSelf := j.name() == d.name() && j.key() == key
 	switch {
-	case j.key() == d.key() && j.local:
+	case isSelf && j.local:
 		return certainly
-	case j.local || j.key() == d.key():
+	case j.local || isSelf:
 		return never
 	case len(j.hosts) == 0 && d.sameNamespace(j.object) && j.from.mayShareCluster(d.from):
 		return possibly
 	}
-	for _, host := range j.hosts {
-		answers := func(o database) bool { return j.reaches(host, o) }
-		if isAmongClosest(answers) {
+	for _, keys := range j.targets {
+		if slices.Contains(keys, key) {
 			return certainly
 		}
-		if !d.hostKnown && d.sameNamespace(j.object) && !slices.ContainsFunc(all, answers) {
+		if len(keys) == 0 && !d.hostKnown && d.sameNamespace(j.object) {
 			return possibly
 		}
 	}
 	return never
-}
-
-// reaches resolves NAME, NAME.NAMESPACE.svc and POD.NAME as the cluster's DNS would for the job.
-func (j backupJob) reaches(host string, d database) bool {
-	labels := strings.Split(host, ".")
-	for i, label := range labels[:min(2, len(labels))] {
-		target := j.object
-		if i+1 < len(labels) {
-			target.Metadata.Namespace = labels[i+1]
-		}
-		if slices.Contains(d.hosts, label) && d.sameNamespace(target) {
-			return true
-		}
-	}
-	return false
 }
 
 // volumeBackup is a schedule of a tool that backs up volumes.

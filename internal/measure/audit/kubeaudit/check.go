@@ -29,7 +29,7 @@ type checker struct {
 // Check runs every check. now is used for the age of backups.
 func Check(inv *Inventory, now time.Time) *audit.Report {
 	k := checker{inv, audit.NewReport(), now, new([]string)}
-	k.report.Databases = []audit.Database{}
+	k.report.Databases, inv.byFolder = []audit.Database{}, nil
 	for i, r := range inv.releases {
 		inv.releases[i] = k.completed(r)
 	}
@@ -132,7 +132,7 @@ func (k checker) doubtOf(o object) string {
 	twin := func(p object) bool {
 		return p.Kind == o.Kind && p.name() == o.name() && p.sameNamespace(o) && p.key() != o.key() && o.from.root == o.from.file
 	}
-	if slices.ContainsFunc(k.patches, twin) || slices.ContainsFunc(k.clusters.items, func(c cluster) bool { return twin(c.object) && (c.from.fragment || o.from.fragment) }) {
+	if slices.ContainsFunc(k.patches, twin) || slices.ContainsFunc(k.clusters.near(o), func(c cluster) bool { return twin(c.object) && (c.from.fragment || o.from.fragment) }) {
 		return "the input has a patch for it, but no kustomization.yaml that applies the patch"
 	}
 	return o.from.doubt

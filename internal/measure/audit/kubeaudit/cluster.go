@@ -150,7 +150,7 @@ func (k checker) placement(c cluster) {
 		return
 	}
 	byNode := map[string][]string{}
-	for _, p := range k.instances.items {
+	for _, p := range k.instances.near(c.object) {
 		if p.partOf(c) && p.scheduled() {
 			byNode[p.Spec.NodeName] = append(byNode[p.Spec.NodeName], p.name())
 		}

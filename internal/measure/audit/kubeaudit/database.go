@@ -51,7 +51,7 @@ func (k checker) databases() (found []database) {
 
 func (k checker) otherDatabases() {
 	all := k.databases()
-	jobs := k.backupJobs()
+	jobs := k.backupJobs(&list[database]{items: all})
 	for _, d := range all {
 		d.unchecked = cmp.Or(explainDoubt(d.from.doubt), d.unchecked)
 		switch {
@@ -61,7 +61,7 @@ func (k checker) otherDatabases() {
 		default:
 			k.checkStorage(d)
 			k.checkParameters(d)
-			judged := k.checkBackup(d, all, jobs)
+			judged := k.checkBackup(d, jobs)
 			if !judged && d.volume.medium == unknownMedium {
 				d.unchecked = "the input shows neither its storage nor its backups"
 			}
@@ -143,14 +143,14 @@ type autoscaler struct {
 }
 
 func (k checker) autoscaled(w workload) bool {
-	return slices.ContainsFunc(k.autoscalers.items, func(a autoscaler) bool {
+	return slices.ContainsFunc(k.autoscalers.near(w.object), func(a autoscaler) bool {
 		target := a.Spec.ScaleTargetRef
 		return a.Spec.MaxReplicas > 1 && target.Kind == w.Kind && w.answersTo(target.Name) && a.sameNamespace(w.object) && a.from.appliedWith(w.from)
 	})
 }
 
 // checkBackup reports whether the input shows if d has a backup.
-func (k checker) checkBackup(d database, all []database, jobs []backupJob) (judged bool) {
+func (k checker) checkBackup(d database, jobs []backupJob) (judged bool) {
 	const unseen = "only the backup tool can show whether it works"
 	if d.archived {
 		k.checkEndpoint(d.object, d.endpoint)
@@ -161,8 +161,10 @@ func (k checker) checkBackup(d database, all []database, jobs []backupJob) (judg
 		return true
 	}
 	doubt := cmp.Or(d.backupDoubt, k.hiddenBackup(d))
-	for _, job := range jobs {
-		switch job.covers(d, all) {
+	key := d.key()
+	for i := range jobs {
+		job := &jobs[i]
+		switch job.covers(&d, key) {
 		case certainly:
 			k.skip("Age and result of backups", d.object, unseen)
 			return true

@@ -47,6 +47,7 @@ type Inventory struct {
 	operated        list[operated]
 	chartSources    list[chartSource]
 	releases        []release
+	byFolder        map[string][]cluster // see checker.archivingTo
 
 	live          bool
 	readDirectory bool              // so what is missing from the input is not applied, unless a gap hides it
@@ -65,10 +66,12 @@ type visibility struct {
 	why          string // if not known
 }
 
-type list[T any] struct {
+type list[T located] struct {
 	visibility
 	items []T
 	index map[string]int
+
+	namespaces namespaceIndex
 }
 
 // add decodes an object. It refuses two different ones of the same name in one
@@ -114,11 +117,11 @@ type source struct {
 	add func(object, []byte, bool) error
 }
 
-func sourceOf[T any](l *list[T], group, kind, resource string, scoped bool, label string) source {
+func sourceOf[T located](l *list[T], group, kind, resource string, scoped bool, label string) source {
 	return source{group: group, kind: kind, resource: resource, scoped: scoped, label: label, visibility: &l.visibility, add: l.add}
 }
 
-func lenientSource[T any](l *list[T], apiVersion, kind, resource string, scoped bool) source {
+func lenientSource[T located](l *list[T], apiVersion, kind, resource string, scoped bool) source {
 	s := sourceOf(l, groupOf(apiVersion), kind, resource, scoped, "")
 	s.version, s.lenient = apiVersion[strings.LastIndex(apiVersion, "/")+1:], true
 	return s

@@ -88,3 +88,22 @@ func TestBasesThatDoubleAtEachLevel(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// Memory stands for work here, because every comparison of two objects' origins allocates.
+func TestWorkGrowsWithTheInput(t *testing.T) {
+	work := func(namespaces int) int {
+		var text strings.Builder
+		for i := range namespaces {
+			own := strings.ReplaceAll(inNamespace(safe, "shop")+"---\n"+soundPostgres, "shop", fmt.Sprint("shop", i))
+			text.WriteString("---\n" + strings.ReplaceAll(own, "s3://backups/", fmt.Sprint("s3://backups/", i)))
+		}
+		var inv Inventory
+		if err := inv.Read("all.yaml", strings.NewReader(text.String())); err != nil {
+			t.Fatal(err)
+		}
+		return allocated(func() { Check(&inv, noon).Text() })
+	}
+	if small, large := work(10), work(100); large > 15*small {
+		t.Errorf("ten times the namespaces allocate %d times as much", large/small)
+	}
+}

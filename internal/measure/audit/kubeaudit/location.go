@@ -114,7 +114,7 @@ func (k checker) backupLocation(c cluster, store *barmanStore) {
 // mayRunOn is true for the nodes of the cluster's pods, or for all if it has none.
 func (k checker) mayRunOn(c cluster, n node) bool {
 	found := false
-	for _, p := range k.instances.items {
+	for _, p := range k.instances.near(c.object) {
 		if p.partOf(c) && p.scheduled() {
 			if found = true; p.Spec.NodeName == n.name() {
 				return true

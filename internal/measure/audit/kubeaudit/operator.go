@@ -74,7 +74,7 @@ func (k checker) operatorPlacement(d deployment) {
 // primaryOn names a primary on the node that has a standby to fail over to.
 func (k checker) primaryOn(node string) string {
 	for _, c := range k.clusters.items {
-		for _, p := range k.instances.items {
+		for _, p := range k.instances.near(c.object) {
 			if c.Spec.Instances > 1 && p.partOf(c) && p.name() == c.Status.CurrentPrimary && p.Spec.NodeName == node {
 				return p.name()
 			}

@@ -118,7 +118,7 @@ func (k checker) postgresWorkload(w workload, c container) database {
 	}
 	d.archived = archives.MatchString(script + "\n" + env.String())
 	d.hosts = []string{w.name()}
-	for _, s := range k.services.items {
+	for _, s := range k.services.near(w.object) {
 		if s.selects(w) {
 			d.hosts, d.hostKnown = slices.Concat(d.hosts, s.from.formerNames, []string{s.name()}), true
 		}

@@ -116,7 +116,7 @@ func nested(key string, value any) tree {
 // completed adds the chart and the values that a HelmRelease takes from other objects.
 func (k checker) completed(r release) release {
 	if r.chartRef != "" {
-		s, _ := named(r.inAnyNamespace(), k.chartSources.items, r.chartRef)
+		s, _ := named(r.inAnyNamespace(), &k.chartSources, r.chartRef)
 		r.setChart("", cmp.Or(s.Spec.URL, s.Spec.Chart, r.chartRef))
 	}
 	values := tree{}
@@ -124,7 +124,7 @@ func (k checker) completed(r release) release {
 		if text(from, "targetPath") != "" { // one value, as a rule a password
 			continue
 		}
-		m, _ := named(r.inAnyNamespace(), k.configMaps.items, text(from, "name"))
+		m, _ := named(r.inAnyNamespace(), &k.configMaps, text(from, "name"))
 		content, ok := m.Data[cmp.Or(text(from, "valuesKey"), "values.yaml")]
 		r.incomplete = r.incomplete || !ok || text(from, "kind") != "ConfigMap"
 		values = merge(values, parseMapping(content))

@@ -124,7 +124,7 @@ func (k checker) belongsTo(s scheduledBackup, c cluster) bool {
 	if c.from.root == c.from.file && s.from.root != s.from.file && s.Metadata.Namespace != "" {
 		return s.names(c) // a manifest that is applied by hand, as for a restore, replaces the rendered Cluster
 	}
-	return slices.ContainsFunc(closest(s.object, k.clusters.items, s.names), func(n cluster) bool { return n.key() == c.key() })
+	return s.names(c) && slices.ContainsFunc(closest(s.object, k.clusters.near(s.object), s.names), func(n cluster) bool { return n.key() == c.key() })
 }
 
 func (s scheduledBackup) names(c cluster) bool {
@@ -133,11 +133,14 @@ func (s scheduledBackup) names(c cluster) bool {
 
 // scheduleTarget reports a schedule for a Cluster that is not there, beside others that are.
 func (k checker) scheduleTarget(s scheduledBackup) {
+	if s.Spec.Suspend || slices.ContainsFunc(k.clusters.near(s.object), s.names) {
+		return
+	}
 	neighbours := slices.DeleteFunc(slices.Clone(k.clusters.items), func(c cluster) bool { return !s.from.appliedWith(c.from) })
 	open := func(c cluster) bool { return hasVariable(c.name(), s.Spec.Cluster.Name) || c.from.doubt != "" }
 	hidden := func(g gap) bool { return g.file != "" }
 	installsDatabase := func(r release) bool { return len(k.databasesOf(r)) > 0 }
-	if s.Spec.Suspend || len(neighbours) == 0 && (!k.live || !k.clusters.known) || slices.ContainsFunc(k.clusters.items, s.names) ||
+	if len(neighbours) == 0 && (!k.live || !k.clusters.known) ||
 		slices.ContainsFunc(neighbours, open) || slices.ContainsFunc(k.gaps, hidden) || slices.ContainsFunc(k.releases, installsDatabase) {
 		return
 	}
@@ -149,7 +152,7 @@ func (k checker) scheduleTarget(s scheduledBackup) {
 func (k checker) schedulesOf(c cluster, a archive) []cron.Schedule {
 	var schedules []cron.Schedule
 	active, unsure := false, ""
-	for _, s := range k.schedules.items {
+	for _, s := range k.schedules.near(c.object) {
 		switch {
 		case s.from.doubt != "" && s.sameNamespace(c.object):
 			unsure = s.String() + ": " + s.from.doubt

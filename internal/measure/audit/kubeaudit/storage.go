@@ -186,7 +186,7 @@ func (k checker) defaultClass(o object) string {
 // count before its spec, because a claim never changes its class.
 func (k checker) storageOf(c cluster) (string, medium) {
 	var names []string
-	for _, pvc := range k.claims.items {
+	for _, pvc := range k.claims.near(c.object) {
 		if pvc.partOf(c) {
 			names = append(names, pvc.Spec.class())
 		}

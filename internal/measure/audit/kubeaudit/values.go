@@ -77,7 +77,7 @@ func (k checker) bitnamiRelease(r release, values tree) database {
 	if !ok {
 		persistence, _ = values["persistence"].(tree) // before version 11 of the chart
 	}
-	existing, found := named(r.object, k.claims.items, text(persistence, "existingClaim"))
+	existing, found := named(r.object, &k.claims, text(persistence, "existingClaim"))
 	switch {
 	case persistence["enabled"] == false && lookup(values, "primary", "extraVolumes") == nil:
 		d.volume = ephemeralVolume("an emptyDir, because persistence.enabled is false")

@@ -17,7 +17,11 @@ var (
 		"enabled", "isWALArchiver", "suspend", "replicas", "tolerationSeconds"}
 )
 
-func hasVariable(texts ...string) bool { return slices.ContainsFunc(texts, unresolved.MatchString) }
+func hasVariable(texts ...string) bool {
+	return slices.ContainsFunc(texts, func(text string) bool {
+		return strings.ContainsAny(text, "${") && unresolved.MatchString(text) // the expression is slow
+	})
+}
 
 // substitute replaces ${NAME} as Flux does, and leaves a variable without a value or default as it is.
 // It removes a number or flag that stays unknown, and returns the paths of those.

@@ -47,7 +47,7 @@ func (k checker) mountedVolume(w workload, m mount) dataVolume {
 			continue
 		}
 		// A claim that exists keeps its class, whatever the template says now.
-		existing, ok := named(w.object, k.claims.items, m.Name+"-"+w.name()+"-0")
+		existing, ok := named(w.object, &k.claims, m.Name+"-"+w.name()+"-0")
 		if ok {
 			template = existing
 		}
@@ -55,7 +55,7 @@ func (k checker) mountedVolume(w workload, m mount) dataVolume {
 	}
 	switch v := w.volume(m.Name); {
 	case v.PersistentVolumeClaim.ClaimName != "":
-		c, ok := named(w.object, k.claims.items, v.PersistentVolumeClaim.ClaimName)
+		c, ok := named(w.object, &k.claims, v.PersistentVolumeClaim.ClaimName)
 		found := unknownVolume("its PersistentVolumeClaim is not in the input")
 		if ok {
 			found = k.claimedVolume(w.object, c)

@@ -150,8 +150,8 @@ func (c container) mountOf(file string) (found mount, ok bool) {
 }
 
 // named returns the closest item that a reference from o means.
-func named[T located](o object, items []T, name string) (item T, ok bool) {
-	found := closest(o, items, func(t T) bool { return name != "" && t.head().answersTo(name) && t.head().sameNamespace(o) })
+func named[T located](o object, l *list[T], name string) (item T, ok bool) {
+	found := closest(o, l.near(o), func(t T) bool { return name != "" && t.head().answersTo(name) && t.head().sameNamespace(o) })
 	if len(found) == 0 {
 		return item, false
 	}
@@ -173,13 +173,13 @@ type environment struct {
 func (k checker) environmentOf(w workload, c container) environment {
 	env := environment{values: map[string]string{"HOSTNAME": podName}}
 	for _, from := range c.EnvFrom {
-		m, ok := named(w.object, k.configMaps.items, from.ConfigMapRef.Name)
+		m, ok := named(w.object, &k.configMaps, from.ConfigMapRef.Name)
 		env.incomplete = env.incomplete || !ok
 		maps.Copy(env.values, m.Data)
 	}
 	for _, e := range c.Env {
 		from := e.ValueFrom
-		m, _ := named(w.object, k.configMaps.items, from.ConfigMapKeyRef.Name)
+		m, _ := named(w.object, &k.configMaps, from.ConfigMapKeyRef.Name)
 		switch {
 		case e.Value != nil:
 			env.values[e.Name] = env.expand(fmt.Sprint(e.Value))
@@ -213,7 +213,7 @@ func (e environment) String() string {
 // filesOf returns the content of the files that ConfigMaps give a container.
 func (k checker) filesOf(w workload, c container) (files []string) {
 	for _, mounted := range c.VolumeMounts {
-		m, _ := named(w.object, k.configMaps.items, w.volume(mounted.Name).ConfigMap.Name)
+		m, _ := named(w.object, &k.configMaps, w.volume(mounted.Name).ConfigMap.Name)
 		if content, ok := m.Data[mounted.SubPath]; ok {
 			files = append(files, content)
 			continue
