@@ -21,7 +21,7 @@ const (
 	confirmPause = time.Second
 	// endSlack covers the WAL written since State.End was observed.
 	endSlack = 256 << 20
-	// A check that gives way pauses for this multiple of the time that a chunk took.
+	// A check that gives way pauses for this multiple of the time that a batch took.
 	busyPauseFactor = 15
 	maxBusyPause    = 5 * time.Second
 )
@@ -40,39 +40,61 @@ func (s *Service) check(ctx context.Context, run *progress) error {
 			run.Total += size
 		}
 	})
-	for _, f := range slices.Sorted(maps.Keys(sizes)) {
-		if f > run.At.Fork {
-			s.update(func(*savedState) { run.At = Cursor{Fork: f} })
+	p := newPlan(sizes)
+	for more := true; more; {
+		if err := s.followHintsAndRecheck(ctx); err != nil {
+			return err
 		}
-		for last := f < run.At.Fork; !last; {
-			if err := s.followHintsAndRecheck(ctx); err != nil {
-				return err
-			}
-			began := time.Now()
-			e, err := s.checkChunk(ctx, run.At, run)
-			if err != nil {
-				return err
-			}
-			if e.anyMemberBusy() && s.mayGiveWay(run) {
-				s.pause(ctx, min(busyPauseFactor*time.Since(began), maxBusyPause))
-			}
-			replaced := false
-			s.update(func(*savedState) {
-				run.At.Block += chunkBlocks
-				run.Done += int64(len(e.local.Pages)) * pageSize
-				s.failure = ""
-				replaced = !s.checkContinues()
-			})
-			if replaced {
-				return nil
-			}
-			last = e.isLastChunk()
-			if time.Since(s.savedAt) > saveInterval {
-				s.publish()
-			}
+		if more, err = s.checkBatch(ctx, p, run); err != nil {
+			return err
+		}
+		replaced := false
+		s.update(func(*savedState) { replaced = !s.checkContinues() })
+		if replaced {
+			return nil
+		}
+		if time.Since(s.savedAt) > saveInterval {
+			s.publish()
 		}
 	}
 	return s.finish(ctx, run)
+}
+
+// checkBatch checks the next chunks and advances run. It reports whether more follow.
+func (s *Service) checkBatch(ctx context.Context, p plan, run *progress) (more bool, err error) {
+	chunks := p.batch(run.At, batchPages(s.rate(run.Rate)))
+	if len(chunks) == 0 {
+		return false, nil
+	}
+	began := time.Now()
+	all, err := s.firstRead(ctx, chunks, run, run.Began)
+	if err != nil {
+		return false, err
+	}
+	next := chunks[0]
+	for i, e := range all {
+		if chunks[i] != next { // a fork is shorter or longer than it was listed
+			continue
+		}
+		if err := s.examine(ctx, next, e, run); err != nil {
+			return false, err
+		}
+		next, more = p.next(next, e.isLastChunk())
+		replaced := false
+		s.update(func(*savedState) {
+			run.At = next
+			run.Done += int64(len(e.local.Pages)) * pageSize
+			s.failure = ""
+			replaced = !s.checkContinues()
+		})
+		if replaced || !more {
+			break
+		}
+	}
+	if slices.ContainsFunc(all, evidence.anyMemberBusy) && s.mayGiveWay(run) {
+		s.pause(ctx, min(busyPauseFactor*time.Since(began), maxBusyPause))
+	}
+	return more, nil
 }
 
 // mayGiveWay reports whether nobody waits for run, and it has the time to pause. It stops pausing
@@ -166,7 +188,7 @@ func (s *Service) followHintsAndRecheck(ctx context.Context) error {
 		if _, err := s.queryServer(ctx); err != nil {
 			return err
 		}
-		if _, err := s.checkChunk(ctx, <-s.hints, &progress{}); err != nil {
+		if err := s.followHint(ctx, <-s.hints); err != nil {
 			s.Suspect()
 			return err
 		}
@@ -188,46 +210,85 @@ func (s *Service) checkableState() (st State, err error) {
 	return st, err
 }
 
-// checkChunk reads one chunk, and records its damage once that is confirmed.
-func (s *Service) checkChunk(ctx context.Context, at Cursor, run *progress) (e evidence, err error) {
+// followHint checks one chunk as it is now.
+func (s *Service) followHint(ctx context.Context, at Cursor) error {
+	all, err := s.firstRead(ctx, []Cursor{at}, &progress{}, time.Now())
+	if err != nil {
+		return err
+	}
+	return s.examine(ctx, at, all[0], &progress{})
+}
+
+// firstRead returns the evidence for one or more of the first chunks. Every member has read its part after since.
+func (s *Service) firstRead(ctx context.Context, chunks []Cursor, run *progress, since time.Time) ([]evidence, error) {
 	st, err := s.checkableState()
 	if err != nil {
-		return e, err
+		return nil, err
 	}
-	if e.local, err = s.sample(ctx, at, run.Rate, false); err != nil {
-		return e, err
+	local, err := s.sampleBatch(ctx, chunks, run.Rate, time.Since(since))
+	if err != nil {
+		return nil, err
 	}
-	e.replicated = at.Fork.isMain() && !e.local.Unlogged
-	e.walEnd = st.End + endSlack
-	if e.replicated {
-		e.peers = s.samplePeers(ctx, st, Request{From: at, Rate: run.Rate}, run)
-		s.readVisibility(at, &e)
+	all := make([]evidence, len(local))
+	var replicated []Cursor
+	for i, x := range local {
+		all[i] = evidence{local: x, replicated: chunks[i].Fork.isMain() && !x.Unlogged, walEnd: st.End + endSlack}
+		if all[i].replicated {
+			replicated = append(replicated, chunks[i])
+		}
+	}
+	if len(replicated) == 0 {
+		return all, nil
+	}
+	peers := s.samplePeers(ctx, st, Request{From: replicated[0], More: replicated[1:], Rate: run.Rate, MaxAge: max(time.Since(since), 1)}, run)
+	for i := range all {
+		if all[i].replicated {
+			all[i].peers, peers = peers[0], peers[1:]
+		}
+	}
+	if st.Primary {
+		s.readVisibilities(chunks, all)
+	}
+	return all, nil
+}
+
+// examine records the damage that a first read suggests, once that is confirmed.
+func (s *Service) examine(ctx context.Context, at Cursor, e evidence, run *progress) error {
+	if e.local.failure != nil {
+		return e.local.failure
 	}
 	if !e.hasProblem() || s.extendFinding(at, run) {
-		return e, nil
+		return nil
 	}
 	f, _, err := s.confirm(ctx, at, run)
 	if err == nil && f.Problem != "" {
 		s.record(f)
 		s.publish()
 	}
-	return e, err
+	return err
 }
 
-// readVisibility notes the holes in a chunk that the visibility map contradicts. That needs no second member.
-func (s *Service) readVisibility(at Cursor, e *evidence) {
+// readVisibilities notes the holes in a primary's chunks that the visibility map contradicts. That needs no second member.
+func (s *Service) readVisibilities(chunks []Cursor, all []evidence) {
 	isHole := func(p page) bool { return p.State <= zeroed }
-	hasHole := len(e.local.Pages) != chunkBlocks || slices.ContainsFunc(e.local.Pages, isHole)
-	if !s.State().Primary || !hasHole {
-		return
-	}
-	for i, set := range s.dir.visible(at.Fork, at.Block, s.server().Checksums) {
-		e.allVisible[i] = set && isHole(e.local.page(i))
-	}
+	checksums := s.server().Checksums
+	_ = s.dir.as(func() error { // a map that cannot be read says nothing
+		for n := range all {
+			e := &all[n]
+			hasHole := len(e.local.Pages) != chunkBlocks || slices.ContainsFunc(e.local.Pages, isHole)
+			if !e.replicated || !hasHole {
+				continue
+			}
+			for i, set := range s.dir.visible(chunks[n].Fork, chunks[n].Block, checksums) {
+				e.allVisible[i] = set && isHole(e.local.page(i))
+			}
+		}
+		return nil
+	})
 }
 
-// samplePeers returns the peers' samples, and notes in run who had none.
-func (s *Service) samplePeers(ctx context.Context, st State, req Request, run *progress) []sample {
+// samplePeers returns the peers' samples for each chunk of req, and notes in run who lacked one.
+func (s *Service) samplePeers(ctx context.Context, st State, req Request, run *progress) [][]sample {
 	for i, p := range st.Peers {
 		confirming := req.After != 0 // a confirmation also asks the peers that have lately failed
 		mayAsk := confirming || time.Now().After(s.pausedUntil[p.Node])
@@ -235,11 +296,13 @@ func (s *Service) samplePeers(ctx context.Context, st State, req Request, run *p
 	}
 	req.Timeline = st.Timeline
 	began := time.Now()
-	samples, silent := s.askPeers(ctx, st.Peers, req)
+	samples, silent, incomplete := s.askPeersForBatch(ctx, st.Peers, req)
 	for _, node := range silent {
 		if slices.ContainsFunc(st.Peers, func(p Peer) bool { return p.Node == node && p.Serving }) {
 			s.pausedUntil[node] = time.Now().Add(min(10*time.Since(began), 10*peerPause))
 		}
+	}
+	for _, node := range incomplete {
 		s.update(func(*savedState) {
 			if !slices.Contains(run.Missed, node) {
 				run.Missed = append(run.Missed, node)
@@ -264,14 +327,16 @@ func (s *Service) gatherEvidence(ctx context.Context, at Cursor, run *progress) 
 	}
 	e.walEnd = x.end
 	if e.walEnd != 0 && at.Fork.isMain() {
-		e.peers = s.samplePeers(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.walEnd}, run)
+		e.peers = s.samplePeers(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.walEnd}, run)[0]
 	}
 	if name, e.replicated, err = s.lookUp(ctx, at.Fork); err != nil {
 		return e, "", err
 	}
 	e.replicated = e.replicated && !e.local.Unlogged
-	if e.replicated {
-		s.readVisibility(at, &e)
+	if s.State().Primary {
+		all := []evidence{e}
+		s.readVisibilities([]Cursor{at}, all)
+		e = all[0]
 	}
 	_, err = s.checkableState()
 	return e, name, err

@@ -140,8 +140,10 @@ var buffers = sync.Pool{New: func() any {
 func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, err error) {
 	buf := buffers.Get().(*[chunkBlocks * pageSize]byte)
 	defer buffers.Put(buf)
-	_, err = os.Stat(d.file(f+"_init", 0))
-	c.Unlogged = err == nil
+	if f.isMain() {
+		_, err = os.Stat(d.file(f+"_init", 0))
+		c.Unlogged = err == nil
+	}
 	file, err := openUncached(d.file(f, first))
 	if errors.Is(err, fs.ErrNotExist) {
 		c.NoFile = first == 0
@@ -171,12 +173,11 @@ func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, 
 }
 
 // visible reports which blocks of the chunk at first the visibility map calls all-visible. Such a
-// block exists and is not zeroed. A map that cannot be read says nothing.
+// block exists and is not zeroed. A map that cannot be read says nothing. It must run within d.as.
 func (d dataDir) visible(f fork, first uint32, checksums bool) (set [chunkBlocks]bool) {
 	const perPage = (pageSize - headerSize) * 4
 	start := first / perPage &^ (chunkBlocks - 1)
-	var c chunk
-	_ = d.as(func() (err error) { c, err = d.read(f+"_vm", start, checksums, true); return err })
+	c, _ := d.read(f+"_vm", start, checksums, true)
 	for i := range set {
 		block := first + uint32(i)
 		if n := int(block/perPage - start); c.page(n).State == valid {
@@ -203,6 +204,10 @@ func readBlocks(file *os.File, buf []byte, offset int64) (n int, failed [chunkBl
 	info, err := file.Stat()
 	if err == nil && info.Size() <= offset {
 		return 0, failed
+	}
+	if err == nil { // direct I/O would clear the rest of the buffer
+		blocks := (info.Size() - offset + pageSize - 1) / pageSize
+		buf = buf[:min(int64(len(buf)), blocks*pageSize)]
 	}
 	n, err = file.ReadAt(buf, offset)
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, syscall.EINVAL) && n%pageSize != 0 { // direct I/O refuses to go on after a partial block

@@ -39,6 +39,8 @@ type sample struct {
 	Redo cluster.LSN `json:"redo"`
 	// Busy means that the member's Postgres was at work.
 	Busy bool `json:"busy,omitempty"`
+
+	failure error // why a chunk of a batch could not be read
 }
 
 // evidence is all that is known about one chunk.
@@ -151,7 +153,14 @@ func (e evidence) localProblem(i int) Problem {
 
 // hasProblem reports whether any block of the chunk has one.
 func (e evidence) hasProblem() bool {
-	for i := range chunkBlocks {
+	blocks := max(len(e.local.Pages), 1) // most files are far shorter than a chunk
+	for _, peer := range e.peers {
+		blocks = max(blocks, len(peer.Pages))
+	}
+	if e.allVisible != [chunkBlocks]bool{} {
+		blocks = chunkBlocks
+	}
+	for i := range min(blocks, chunkBlocks) {
 		if p, _ := e.judge(i); p != "" {
 			return true
 		}

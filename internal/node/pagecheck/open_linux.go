@@ -10,9 +10,16 @@ import (
 // openUncached opens a file for direct I/O, which reads the disk and evicts nothing from the
 // page cache. A file system without it keeps its data in memory or has a cache of its own.
 func openUncached(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0)
-	if errors.Is(err, unix.EINVAL) {
-		return os.Open(path)
+	for {
+		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECT|unix.O_CLOEXEC, 0) // os.OpenFile adds five calls to try polling
+		switch {
+		case errors.Is(err, unix.EINTR):
+		case errors.Is(err, unix.EINVAL):
+			return os.Open(path)
+		case err != nil:
+			return nil, &os.PathError{Op: "open", Path: path, Err: err}
+		default:
+			return os.NewFile(uintptr(fd), path), nil
+		}
 	}
-	return f, err
 }

@@ -90,7 +90,7 @@ func (s *Service) checkOverwritesAtPeers(ctx context.Context, st State) (pending
 		if !forked { // damageIsGone decides from the local page
 			continue
 		}
-		samples, _ := s.askPeers(ctx, st.Peers, Request{From: f.chunk(), Timeline: st.Timeline, After: forkLSN, Checkpoint: forkLSN})
+		samples := s.askPeers(ctx, st.Peers, Request{From: f.chunk(), Timeline: st.Timeline, After: forkLSN, Checkpoint: forkLSN})
 		if len(samples) == 0 {
 			pending = true
 			continue

@@ -41,6 +41,11 @@ type Request struct {
 	From     Cursor           `json:"from,omitzero"` // of a sample or a repair
 	Timeline cluster.Timeline `json:"timeline,omitempty"`
 	WithData bool             `json:"with_data,omitempty"`
+
+	// MaxAge asks for a batch: the chunks From and More, each read at most this many nanoseconds ago.
+	// Release 1.0 ignores both fields, and answers with a Sample of From.
+	MaxAge time.Duration `json:"max_age,omitempty"`
+	More   []Cursor      `json:"more,omitempty"`
 }
 
 // Response answers a Request.
@@ -52,12 +57,21 @@ type Response struct {
 	After  cluster.LSN `json:"after,omitempty"`
 	Sample sample      `json:"sample,omitzero"`
 	Repair Repair      `json:"repair,omitzero"`
+	// Samples has one or more of the first chunks of a batch; see pack.
+	Samples []byte `json:"samples,omitempty"`
 }
 
 // Cursor is a place in the order in which forks are read.
 type Cursor struct {
 	Fork  fork   `json:"fork"`
 	Block uint32 `json:"block"`
+}
+
+func (c Cursor) validate() error {
+	if !c.Fork.valid() || c.Block%chunkBlocks != 0 {
+		return fmt.Errorf("invalid file or block %v", c)
+	}
+	return nil
 }
 
 // Serve answers a request.
@@ -77,7 +91,7 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 	case OpRepair:
 		out.Repair, err = s.repair(ctx, req.From)
 	case opSample:
-		out.Sample, err = s.serveSample(ctx, req)
+		out, err = s.serveSample(ctx, req)
 	default:
 		err = fmt.Errorf("unknown request %q: upgrade holdfast on %s", req.Op, s.Self)
 	}
@@ -100,18 +114,27 @@ func (s *Service) awaitReplay(ctx context.Context, lsn cluster.LSN) error {
 	})
 }
 
-func (s *Service) serveSample(ctx context.Context, req Request) (sample, error) {
-	if !req.From.Fork.valid() || req.From.Block%chunkBlocks != 0 {
-		return sample{}, fmt.Errorf("invalid file or block %v", req.From)
+func (s *Service) serveSample(ctx context.Context, req Request) (out Response, err error) {
+	if err := req.From.validate(); err != nil {
+		return out, err
 	}
 	if st := s.State(); !st.Serving || st.Timeline != req.Timeline {
-		return sample{}, fmt.Errorf("%s is not running on timeline %d", s.Self, req.Timeline)
+		return out, fmt.Errorf("%s is not running on timeline %d", s.Self, req.Timeline)
 	}
 	if req.After != 0 || s.server().Version == "" {
 		if err := s.awaitReplay(ctx, req.After); err != nil {
-			return sample{}, err
+			return out, err
 		}
 	}
+	if req.MaxAge == 0 {
+		out.Sample, err = s.sampleAfterCheckpoint(ctx, req)
+		return out, err
+	}
+	samples, err := s.sampleBatch(ctx, append([]Cursor{req.From}, req.More...), req.Rate, req.MaxAge)
+	return Response{Samples: pack(samples)}, err
+}
+
+func (s *Service) sampleAfterCheckpoint(ctx context.Context, req Request) (sample, error) {
 	x, err := s.sample(ctx, req.From, req.Rate, req.WithData)
 	if err != nil || x.Redo >= req.Checkpoint {
 		return x, err
@@ -135,13 +158,22 @@ func (s *Service) sample(ctx context.Context, at Cursor, rate int64, withData bo
 	}); err != nil {
 		return x, err
 	}
+	x.Busy, err = s.pace(ctx, readCost(len(x.Pages)), rate)
+	return x, err
+}
+
+// rate returns the bytes a second for a check that asks for at least requested.
+func (s *Service) rate(requested int64) int64 { return max(requested, s.policy().Rate) }
+
+// pace waits after a read of this many pages, and reports whether Postgres is at work.
+func (s *Service) pace(ctx context.Context, pages int, rate int64) (busy bool, err error) {
 	if s.Yield != nil {
-		x.Busy = s.Yield(ctx)
+		busy = s.Yield(ctx)
 	}
-	if !wait.Sleep(ctx, s.limit.take(int64(max(len(x.Pages), 2))*pageSize, max(rate, s.policy().Rate))) {
-		return x, context.Cause(ctx)
+	if pages > 0 && !wait.Sleep(ctx, s.limit.take(int64(pages)*pageSize, s.rate(rate))) {
+		return busy, context.Cause(ctx)
 	}
-	return x, nil
+	return busy, nil
 }
 
 // limiter spaces out reads. The member's own check and its peers' requests share it.
@@ -168,38 +200,75 @@ const (
 	peerPause = 10 * time.Second
 )
 
-// askPeers returns the samples of the peers that have one, and the names of the others.
-func (s *Service) askPeers(ctx context.Context, peers []Peer, req Request) (samples []sample, silent []cluster.NodeID) {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
-	req.Op = opSample
-	answers := make([]*sample, len(peers))
+// askPeers returns the samples of the peers that have one.
+func (s *Service) askPeers(ctx context.Context, peers []Peer, req Request) []sample {
+	samples, _, _ := s.askPeersForBatch(ctx, peers, req)
+	return samples[0]
+}
+
+// askPeersForBatch returns the peers' samples for each chunk of req. It names the peers that stopped
+// answering, and all that lack a sample.
+func (s *Service) askPeersForBatch(ctx context.Context, peers []Peer, req Request) (samples [][]sample, silent, incomplete []cluster.NodeID) {
+	answers := make([][]sample, len(peers))
 	var all sync.WaitGroup
 	for i, p := range peers {
-		if !p.Serving {
-			continue
+		if p.Serving {
+			all.Go(func() { answers[i] = s.askPeer(ctx, p.Node, req) })
 		}
-		all.Go(func() {
-			out, err := s.Send(ctx, p.Node, req)
-			if err == nil && out.Error != "" {
-				err = errors.New(out.Error)
-			}
-			if err != nil {
-				s.Log.Debug("cannot compare pages", "node", p.Node, "error", err)
-				return
-			}
-			answers[i] = &out.Sample
-		})
 	}
 	all.Wait()
-	for i, x := range answers {
-		if x == nil {
+	samples = make([][]sample, 1+len(req.More))
+	for i, answer := range answers {
+		usable := 0
+		for n, x := range answer {
+			if x.failure == nil {
+				samples[n] = append(samples[n], x)
+				usable++
+			}
+		}
+		if len(answer) < len(samples) {
 			silent = append(silent, peers[i].Node)
-		} else {
-			samples = append(samples, *x)
+		}
+		if usable < len(samples) {
+			incomplete = append(incomplete, peers[i].Node)
 		}
 	}
-	return samples, silent
+	return samples, silent, incomplete
+}
+
+// askPeer returns a peer's samples for the chunks of req, up to its first failure.
+func (s *Service) askPeer(ctx context.Context, node cluster.NodeID, req Request) (samples []sample) {
+	req.Op = opSample
+	chunks := append([]Cursor{req.From}, req.More...)
+	for knowsBatches := true; len(samples) < len(chunks); {
+		rest := chunks[len(samples):]
+		req.From, req.More = rest[0], nil
+		if knowsBatches {
+			req.More = rest[1:]
+		}
+		out, err := s.sendWithTimeout(ctx, node, req)
+		answered := []sample{out.Sample}
+		knowsBatches = out.Samples != nil
+		if err == nil && knowsBatches {
+			answered, err = unpack(out.Samples)
+		}
+		if err != nil {
+			s.Log.Debug("cannot compare pages", "node", node, "error", err)
+			break
+		}
+		samples = append(samples, answered[:min(len(answered), len(rest))]...)
+	}
+	return samples
+}
+
+func (s *Service) sendWithTimeout(ctx context.Context, node cluster.NodeID, req Request) (Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	out, err := s.Send(ctx, node, req)
+	if err == nil && out.Error != "" {
+		err = errors.New(out.Error)
+	}
+	return out, err
 }
 
 // uncheckedPeerDamage returns the cases of the serving peers that are not in covers.

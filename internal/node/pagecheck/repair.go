@@ -76,7 +76,7 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 	e.replicated = at.Fork.isMain() && !e.local.Unlogged
 	e.walEnd = st.End
 	if e.replicated {
-		e.peers, _ = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.local.Redo, Checkpoint: e.local.Redo, WithData: true})
+		e.peers = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.local.Redo, Checkpoint: e.local.Redo, WithData: true})
 		e.peers = slices.DeleteFunc(e.peers, func(p sample) bool { return p.Redo < e.local.Redo })
 	}
 	blocks, create := map[uint32][]byte{}, false

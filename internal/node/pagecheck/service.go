@@ -118,10 +118,11 @@ type Service struct {
 	Options
 	RowsLost *latch.Alarm
 
-	dir   dataDir
-	limit limiter
-	wake  chan struct{}
-	hints chan Cursor
+	dir    dataDir
+	limit  limiter
+	shared sharedSamples
+	wake   chan struct{}
+	hints  chan Cursor
 	// followingHint is set before a hint is taken, and until it has been followed.
 	followingHint atomic.Bool
 

@@ -82,6 +82,7 @@ var parts = map[string]part{
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
 		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 	}},
 
 	"sqlite": {parallel: 3, guards: []guard{
