@@ -93,13 +93,14 @@ func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 		var order []*attention
 		for i := range groups {
 			g := &groups[i]
+			fault := g.IsFault()
 			for _, cell := range g.Cells {
-				why := reasonOf(cell, g.IsFault())
+				why := reasonOf(cell, fault)
 				if unremarkable := v == result.Held && why == ""; cell.Verdict != v || unremarkable {
 					continue
 				}
 				reason := withoutFigures(why)
-				if g.IsFault() && v == result.Broken {
+				if fault && v == result.Broken {
 					reason = groupID(g) // losses differ in their counts only
 				}
 				if e := entries[reason]; e != nil {
@@ -108,7 +109,7 @@ func (c *content) addAttention(groups []result.Group, ids cellIDs) {
 					continue
 				}
 				title := fmt.Sprintf("%s, repetition %d", groupTitle(g), cell.Repetition)
-				e := &attention{badge: cellBadge(cell, g.IsFault()), Title: title, Why: cmp.Or(why, "no reason was recorded")}
+				e := &attention{badge: cellBadge(cell, fault), Title: title, Why: cmp.Or(why, "no reason was recorded")}
 				if g.Experiment != "flush" || g.Params["pattern"] != nil { // a ladder that failed as a whole is not drawn
 					e.ID = ids[cell]
 				}

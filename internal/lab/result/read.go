@@ -11,21 +11,10 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
-
-	"github.com/holdfast-db/holdfast/internal/text/jsonsize"
 )
 
 // FileName is the name of the result within a run folder.
 const FileName = "run.json"
-
-// The limits of a run.json. A cell takes hundreds of bytes in memory, even if it is empty.
-const (
-	MaxBytes = 512 << 20
-	MaxCells = 100_000
-)
-
-// MaxSize limits the content of a run.json.
-var MaxSize = jsonsize.Size{Values: 20_000_000, Items: 4_000_000}
 
 // SchemaError says that a run was written by a newer holdfast.
 type SchemaError struct {
@@ -142,7 +131,7 @@ func Decode(data []byte) (*Run, error) {
 		return nil, formatError(data, 0, fmt.Sprintf("schema %d is invalid", *head.Schema))
 	}
 	if err := checkSize(data); err != nil {
-		return nil, &ValidationError{Where: "the run", Problem: fmt.Sprintf("has %v; %s", err, splitStudy)}
+		return nil, pastLimit(err)
 	}
 	var run Run
 	if err := json.Unmarshal(data, &run); err != nil {
@@ -154,25 +143,11 @@ func Decode(data []byte) (*Run, error) {
 	if err := Validate(&run); err != nil {
 		return nil, err
 	}
+	if err := checkVariety(&run); err != nil {
+		return nil, pastLimit(err)
+	}
 	deriveLegacyFields(&run)
 	return &run, nil
-}
-
-const splitStudy = "check that it is the right file, or split the study into several runs"
-
-// checkSize refuses valid JSON that would take too much memory as a Run.
-func checkSize(data []byte) error {
-	size := jsonsize.Of(data)
-	if size.Items > MaxCells {
-		var doc struct {
-			Cells []struct{} `json:"cells"` // takes no memory
-		}
-		_ = json.Unmarshal(data, &doc) // Decode reports a wrong type
-		if len(doc.Cells) > MaxCells {
-			return fmt.Errorf("more than the limit of %d cells", MaxCells)
-		}
-	}
-	return size.Within(MaxSize)
 }
 
 // rejectNulls rejects null metrics. The decoder would turn them into zeros that nobody measured.

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -283,6 +284,23 @@ func TestDenseRunIsRefused(t *testing.T) {
 		}
 		if used := after.TotalAlloc - before.TotalAlloc; used > uint64(len(data)) {
 			t.Errorf("%s: %d bytes were allocated for %d", want, used, len(data))
+		}
+	}
+}
+
+// The report of each of these took seconds or gigabytes.
+func TestRunOfTooManyNamesIsRefused(t *testing.T) {
+	for want, fields := range map[string]string{
+		"limit of 1000 setups":             `"setup":"sN"`,
+		"limit of 200 names of parameters": `"params":{"pN":1}`,
+		"limit of 200000 figures":          `"params":{"p":N},"metrics":{"mN":1}`,
+	} {
+		var cells []string
+		for i := range 1001 {
+			cells = append(cells, `{"experiment":"x","verdict":"held",`+strings.ReplaceAll(fields, "N", strconv.Itoa(i))+"}")
+		}
+		if _, err := result.Decode([]byte(`{"schema":1,"cells":[` + strings.Join(cells, ",") + "]}")); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want the %s", err, want)
 		}
 	}
 }
