@@ -185,8 +185,13 @@ func (u *usage) decodeJSON(data []byte) (document any, err error) {
 	if err := u.addJSON(data); err != nil {
 		return nil, err
 	}
-	err = json.Unmarshal(data, &document)
-	return document, err
+	if err := json.Unmarshal(data, &document); err != nil {
+		return nil, err
+	}
+	if longestPath(document) > maxPath {
+		return nil, errLongPath
+	}
+	return document, nil
 }
 
 // parseYAML reads one document.

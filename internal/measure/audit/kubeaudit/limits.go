@@ -20,6 +20,7 @@ const (
 	maxMarks       = 1_000_000
 	maxAliasGrowth = 100            // times the size of a document
 	maxRendered    = 2 * maxObjects // files and objects that one build includes
+	maxPath        = 8192           // bytes of the keys that lead to a value; the checks build that path for each
 	maxBroken      = 20             // invalid documents that are explained in a file
 )
 
@@ -86,6 +87,23 @@ func textSize(value any) (size int) {
 		}
 	}
 	return size
+}
+
+var errLongPath = limitError{fmt.Errorf("the keys that lead to a value are longer than the limit of %d bytes; check the nesting", maxPath)}
+
+// longestPath returns the length of the longest path of keys in a value. A list counts as one byte.
+func longestPath(value any) (n int) {
+	switch v := value.(type) {
+	case []any:
+		for _, item := range v {
+			n = max(n, 1+longestPath(item))
+		}
+	case tree:
+		for key, child := range v {
+			n = max(n, 1+len(key)+longestPath(child))
+		}
+	}
+	return n
 }
 
 // countMarks returns the number of characters that can begin a YAML value. Those in strings count too.

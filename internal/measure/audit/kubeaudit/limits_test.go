@@ -26,6 +26,7 @@ func TestDenseInputIsRefused(t *testing.T) {
 		"documents":      {strings.Repeat("---\n# a comment\n", maxObjects+1), "limit of 200000 documents and items"},
 		"blank lines":    {"a: b" + strings.Repeat("\n", maxLines+1), "limit of 8000000 lines"},
 		"JSON":           {"[" + strings.Repeat("{},", maxFileSize.Items) + "0]", "limit of 2000000 objects or list entries"},
+		"deep keys":      {strings.Repeat(`{"`+strings.Repeat("k", 1000)+`":`, 900) + "1" + strings.Repeat("}", 900), "limit of 8192 bytes"},
 		"aliases":        {"a: &a " + strings.Repeat("x", 1<<20) + "\nb: [" + strings.Repeat("*a,", 900) + "]", "limit of 100 times its size"},
 	} {
 		for _, strict := range []bool{true, false} {
