@@ -19,6 +19,7 @@ var MaxSize = jsonsize.Size{Values: 20_000_000, Items: 4_000_000}
 // A report compares each setup with the others, and has a figure for each group and each metric of its experiment.
 const (
 	maxSetups     = 1000
+	maxGroups     = 10_000
 	maxParamNames = 200
 	maxFigures    = 200_000
 )
@@ -68,6 +69,8 @@ func checkVariety(run *Run) error {
 	switch {
 	case max(len(setups), len(run.Setups)) > maxSetups:
 		return fmt.Errorf("more than the limit of %d setups", maxSetups)
+	case len(groups) > maxGroups:
+		return fmt.Errorf("more than the limit of %d combinations of setup, experiment and parameters", maxGroups)
 	case len(params) > maxParamNames:
 		return fmt.Errorf("more than the limit of %d names of parameters", maxParamNames)
 	case figures > maxFigures:

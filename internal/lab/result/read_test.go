@@ -290,17 +290,21 @@ func TestDenseRunIsRefused(t *testing.T) {
 
 // The report of each of these took seconds or gigabytes.
 func TestRunOfTooManyNamesIsRefused(t *testing.T) {
-	for want, fields := range map[string]string{
-		"limit of 1000 setups":             `"setup":"sN"`,
-		"limit of 200 names of parameters": `"params":{"pN":1}`,
-		"limit of 200000 figures":          `"params":{"p":N},"metrics":{"mN":1}`,
+	for _, c := range []struct {
+		cells        int
+		fields, want string
+	}{
+		{1001, `"setup":"sN"`, "limit of 1000 setups"},
+		{10001, `"params":{"p":N}`, "limit of 10000 combinations"},
+		{201, `"params":{"pN":1}`, "limit of 200 names of parameters"},
+		{500, `"params":{"p":N},"metrics":{"mN":1}`, "limit of 200000 figures"},
 	} {
 		var cells []string
-		for i := range 1001 {
-			cells = append(cells, `{"experiment":"x","verdict":"held",`+strings.ReplaceAll(fields, "N", strconv.Itoa(i))+"}")
+		for i := range c.cells {
+			cells = append(cells, `{"experiment":"x","verdict":"held",`+strings.ReplaceAll(c.fields, "N", strconv.Itoa(i))+"}")
 		}
-		if _, err := result.Decode([]byte(`{"schema":1,"cells":[` + strings.Join(cells, ",") + "]}")); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want the %s", err, want)
+		if _, err := result.Decode([]byte(`{"schema":1,"cells":[` + strings.Join(cells, ",") + "]}")); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("got %v, want the %s", err, c.want)
 		}
 	}
 }
