@@ -2,9 +2,8 @@ package pagecheck
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
+	"path"
 	"sync"
 	"time"
 
@@ -25,7 +24,32 @@ type sharedSamples struct {
 	incarnation  cluster.Incarnation
 	timeline     cluster.Timeline
 	newer, older map[Cursor]timedSample
-	pages        int // in newer
+	pages        int                // in newer
+	listings     map[string]listing // by directory
+}
+
+// listing is the result of dataDir.withSeveralFiles. Among many small files, listing their
+// directory once is cheaper than looking for two more names for each.
+type listing struct {
+	forks  map[fork]bool // nil if it could not be listed
+	readAt time.Time
+}
+
+// manyChunks is the size of a batch that is worth a listing.
+const manyChunks = 16
+
+// isSingleFile reports whether f has had no other file at some time after since.
+func (c *sharedSamples) isSingleFile(d dataDir, f fork, since time.Time) bool {
+	dir := path.Dir(string(f))
+	l := c.listings[dir]
+	if !l.readAt.After(since) {
+		l = listing{readAt: time.Now()}
+		if forks, err := d.withSeveralFiles(dir); err == nil {
+			l.forks = forks
+		}
+		c.listings[dir] = l
+	}
+	return l.forks != nil && !l.forks[f]
 }
 
 type timedSample struct {
@@ -51,8 +75,10 @@ func (c *sharedSamples) put(at Cursor, x timedSample) {
 
 // keepFor drops the samples unless they are of this part of the cluster's history.
 func (c *sharedSamples) keepFor(st State) {
-	if !st.Serving || st.Incarnation != c.incarnation || st.Timeline != c.timeline {
+	sameHistory := st.Serving && st.Incarnation == c.incarnation && st.Timeline == c.timeline
+	if !sameHistory || c.listings == nil {
 		c.newer, c.older, c.incarnation, c.timeline = nil, nil, st.Incarnation, st.Timeline
+		c.listings = map[string]listing{}
 	}
 }
 
@@ -77,6 +103,15 @@ func (s *Service) readBatch(chunks []Cursor, limit int, since time.Time) (sample
 	defer shared.mu.Unlock()
 	st, checksums, began := s.State(), s.server().Checksums, time.Now()
 	shared.keepFor(st)
+	read := func(at Cursor) (chunk, error) {
+		if err := at.validate(); err != nil { // a peer may have named it
+			return chunk{}, err
+		}
+		if len(chunks) >= manyChunks && shared.isSingleFile(s.dir, at.Fork, since) {
+			return s.dir.readFile(at.Fork, at.Block, checksums, false)
+		}
+		return s.dir.read(at.Fork, at.Block, checksums, false)
+	}
 	samples = make([]sample, 0, len(chunks))
 	err = s.dir.as(func() error {
 		control, err := wal.ReadControl(s.DataDir) // before the pages: see sample.Redo
@@ -87,7 +122,7 @@ func (s *Service) readBatch(chunks []Cursor, limit int, since time.Time) (sample
 			x, known := shared.get(at, since)
 			if !known {
 				x = sample{Redo: control.Redo}
-				x.chunk, x.failure = s.readRequested(at, checksums)
+				x.chunk, x.failure = read(at)
 				cost += readCost(len(x.Pages))
 			}
 			if !known && x.failure == nil && st.Serving {
@@ -102,77 +137,4 @@ func (s *Service) readBatch(chunks []Cursor, limit int, since time.Time) (sample
 		return nil
 	})
 	return samples, cost, err
-}
-
-// readRequested reads a chunk that a peer may have named.
-func (s *Service) readRequested(at Cursor, checksums bool) (chunk, error) {
-	if err := at.validate(); err != nil {
-		return chunk{}, err
-	}
-	return s.dir.read(at.Fork, at.Block, checksums, false)
-}
-
-// Response.Samples begins with packedVersion. Each sample follows as its flags, its number of pages and
-// its redo point, and then each page as its State, Logged, LSN, Content and Identity, in little-endian order.
-// JSON would take longer than reading the pages.
-const (
-	packedVersion  = 1
-	packedHeadSize = 1 + 1 + 8
-	packedPageSize = 1 + 1 + 8 + 4 + 4
-
-	packedBusy   = 1 << 0
-	packedFailed = 1 << 1
-)
-
-var (
-	errPeerCannotRead = errors.New("the peer cannot read the file")
-	errPackedSamples  = errors.New("the samples are incomplete, or in an unknown format")
-)
-
-func bitIf(set bool, bit byte) byte {
-	if set {
-		return bit
-	}
-	return 0
-}
-
-// pack keeps what a verdict needs of a peer's samples.
-func pack(samples []sample) []byte {
-	le, b := binary.LittleEndian, []byte{packedVersion}
-	for _, x := range samples {
-		b = append(b, bitIf(x.Busy, packedBusy)|bitIf(x.failure != nil, packedFailed), byte(len(x.Pages)))
-		b = le.AppendUint64(b, uint64(x.Redo))
-		for _, p := range x.Pages {
-			b = append(b, byte(p.State), bitIf(p.Logged, 1))
-			b = le.AppendUint64(b, uint64(p.LSN))
-			b = le.AppendUint32(b, p.Content)
-			b = le.AppendUint32(b, p.Identity)
-		}
-	}
-	return b
-}
-
-// unpack returns at least one sample, or an error.
-func unpack(b []byte) (samples []sample, err error) {
-	if len(b) <= 1 || b[0] != packedVersion {
-		return nil, errPackedSamples
-	}
-	le := binary.LittleEndian
-	for b = b[1:]; len(b) > 0; {
-		if len(b) < packedHeadSize || len(b) < packedHeadSize+int(b[1])*packedPageSize {
-			return nil, errPackedSamples
-		}
-		x := sample{Busy: b[0]&packedBusy != 0, Redo: cluster.LSN(le.Uint64(b[2:]))}
-		if b[0]&packedFailed != 0 {
-			x.failure = errPeerCannotRead
-		}
-		x.Pages = make([]page, b[1])
-		b = b[packedHeadSize:]
-		for i := range x.Pages {
-			x.Pages[i] = page{State: pageState(b[0]), Logged: b[1] != 0, LSN: cluster.LSN(le.Uint64(b[2:])), Content: le.Uint32(b[10:]), Identity: le.Uint32(b[14:])}
-			b = b[packedPageSize:]
-		}
-		samples = append(samples, x)
-	}
-	return samples, nil
 }

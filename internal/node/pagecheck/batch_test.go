@@ -176,3 +176,16 @@ func TestPack(t *testing.T) {
 		}
 	}
 }
+
+func TestBatchSeesInitForksAndLaterSegments(t *testing.T) {
+	p := newPair(t)
+	s, unlogged, cut := p.local, p.files["small"], p.files["last"]
+	must(t, s.dir.write(unlogged+"_init", nil, 0))
+	must(t, s.dir.write(cut, map[uint32][]byte{segmentBlocks: zeroPage[:]}, segmentBlocks))
+	chunks := append([]Cursor{{Fork: unlogged}, {Fork: cut}}, slices.Repeat([]Cursor{{Fork: p.files["large"]}}, manyChunks)...)
+	samples, _, err := s.readBatch(chunks, maxBatchPages, time.Now())
+	must(t, err)
+	if !samples[0].Unlogged || samples[1].page(1).State != cutOff || samples[2].Unlogged {
+		t.Errorf("got %+v", samples[:2])
+	}
+}

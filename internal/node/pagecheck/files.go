@@ -137,17 +137,45 @@ var buffers = sync.Pool{New: func() any {
 }}
 
 // read summarizes the chunk that starts at first, a multiple of chunkBlocks. It must run within d.as.
-func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, err error) {
+func (d dataDir) read(f fork, first uint32, checksums, withData bool) (chunk, error) {
+	_, err := os.Stat(d.file(f+"_init", 0))
+	unlogged := err == nil
+	c, err := d.readFile(f, first, checksums, withData)
+	if err != nil {
+		return c, err
+	}
+	c.Unlogged = unlogged
+	c.markCutOff(d, f, first)
+	return c, nil
+}
+
+// withSeveralFiles returns the forks of a directory that have an init fork or a second segment.
+// For all others, readFile does what read does. It must run within d.as.
+func (d dataDir) withSeveralFiles(dir string) (map[fork]bool, error) {
+	file, err := os.Open(filepath.Join(d.path, dir))
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	names, err := file.Readdirnames(0)
+	found := map[fork]bool{}
+	for _, name := range names {
+		base, _, isSegment := strings.Cut(name, ".")
+		base, isInit := strings.CutSuffix(base, "_init")
+		if isSegment || isInit {
+			found[fork(dir+"/"+base)] = true
+		}
+	}
+	return found, err
+}
+
+// readFile is the part of read that looks only at the chunk's own file.
+func (d dataDir) readFile(f fork, first uint32, checksums, withData bool) (c chunk, err error) {
 	buf := buffers.Get().(*[chunkBlocks * pageSize]byte)
 	defer buffers.Put(buf)
-	if f.isMain() {
-		_, err = os.Stat(d.file(f+"_init", 0))
-		c.Unlogged = err == nil
-	}
 	file, err := openUncached(d.file(f, first))
 	if errors.Is(err, fs.ErrNotExist) {
 		c.NoFile = first == 0
-		c.markCutOff(d, f, first)
 		return c, nil
 	} else if err != nil {
 		return c, err
@@ -168,7 +196,6 @@ func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, 
 	if rest := buf[n-n%pageSize : n]; string(rest) != string(zeroPage[:len(rest)]) { // a full disk leaves zeros
 		c.Pages = append(c.Pages, page{State: cutOff})
 	}
-	c.markCutOff(d, f, first)
 	return c, nil
 }
 
@@ -177,7 +204,7 @@ func (d dataDir) read(f fork, first uint32, checksums, withData bool) (c chunk, 
 func (d dataDir) visible(f fork, first uint32, checksums bool) (set [chunkBlocks]bool) {
 	const perPage = (pageSize - headerSize) * 4
 	start := first / perPage &^ (chunkBlocks - 1)
-	c, _ := d.read(f+"_vm", start, checksums, true)
+	c, _ := d.readFile(f+"_vm", start, checksums, true)
 	for i := range set {
 		block := first + uint32(i)
 		if n := int(block/perPage - start); c.page(n).State == valid {
