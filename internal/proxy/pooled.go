@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -27,9 +28,10 @@ const (
 func (p *proxy) newPool(ctx context.Context) *pool.Pool {
 	c := p.o.Config
 	return pool.New(pool.Options{Size: c.PoolSize, Wait: p.holdTimeout, Shared: c.PoolSessions == config.SharedSessions, Log: p.log,
-		Dial:    func() (pool.Server, <-chan struct{}, error) { return p.dialPooled(ctx) },
-		Outage:  func() string { return p.problem(p.router.state()) },
-		Outages: p.router.countOutages, Drained: p.router.poke})
+		SpoolDir: filepath.Dir(p.o.StateFile),
+		Dial:     func() (pool.Server, <-chan struct{}, error) { return p.dialPooled(ctx) },
+		Outage:   func() string { return p.problem(p.router.state()) },
+		Outages:  p.router.countOutages, Drained: p.router.poke})
 }
 
 // servePooled starts TLS with a client of the pooled port, and hands it to the pool.

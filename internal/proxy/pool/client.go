@@ -62,6 +62,7 @@ type client struct {
 	mu          sync.Mutex
 	active      *backend // runs its transaction
 	ledger      ledger
+	spools      []*spool          // of the ledger's statements
 	progress    chan struct{}     // the ledger has recorded an answer
 	idle        bool              // the backend owes nothing, and has no open transaction
 	sending     bool              // a message is on its way that the ledger does not wait for

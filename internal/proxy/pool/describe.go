@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 
@@ -53,14 +54,26 @@ func (s *statement) fixParameters(description []byte) {
 	s.parse = frame('P', slices.Concat(name, []byte{0}, sql, []byte{0}, description)) // both list the types alike
 }
 
+// spelling says whether a text has characters whose meaning depends on a setting.
+type spelling struct{ nonASCII, backslash bool }
+
+func (s *spelling) note(text []byte) {
+	s.nonASCII = s.nonASCII || slices.ContainsFunc(text, func(c byte) bool { return c >= 0x80 })
+	s.backslash = s.backslash || bytes.IndexByte(text, '\\') >= 0
+}
+
 // reading returns the current values of the settings that decide what a statement's text means, or ""
 // if none does. A Parse under other values would give another statement.
 func (l *ledger) reading(s *statement) (values string) {
-	sql := s.sql()
-	if slices.ContainsFunc(sql, func(c byte) bool { return c >= 0x80 }) {
+	var text spelling
+	if s.spool != nil {
+		text = s.spool.spelling
+	}
+	text.note(s.sql())
+	if text.nonASCII {
 		values = l.status["client_encoding"]
 	}
-	if slices.Contains(sql, '\\') {
+	if text.backslash {
 		values += " " + l.status["standard_conforming_strings"]
 	}
 	return values

@@ -28,67 +28,15 @@ type hints struct {
 // runsSQL are the built-in functions that run a query from a string.
 var runsSQL = []string{"query_to_xml", "query_to_xml_and_xmlschema", "ts_stat", "ts_rewrite"}
 
-// scan does not tell code from strings and comments, because DO blocks and set_config have names in strings.
-func scan(sql []byte, code *catalog) (h hints) {
-	var before []byte
-	count, updates := 0, false
-	for word, rest := nextWord(sql); len(word) > 0; word, rest = nextWord(rest) {
-		h.sets = h.sets || is(before, "set") && !is(word, "local", "transaction", "constraints")
-		if len(code.stateful) > 0 {
-			found, taints := code.find(word)
-			h.changes, h.taints = h.changes || found, h.taints || taints
-		}
-		count++
-		switch name := word[bytes.LastIndexByte(word, '.')+1:]; { // without its schema
-		case is(name, "set_config"):
-			if m := nullValue.FindSubmatch(rest[:min(len(rest), 512)]); m != nil && len(h.resets) < maxNames {
-				h.resets = append(h.resets, setToNull+strings.ToLower(string(m[1])))
-			}
-			if !isLocalCall(rest) { // Postgres lists no custom settings, so one whose name is computed cannot move
-				h.changes, h.taints = true, h.taints || computedName(rest)
-			}
-		case is(name, "pg_settings"), is(name, runsSQL...), is(word, "execute") && (count == 1 || is(before, "analyze")):
-			h.changes = true
-		case is(name, "u") && bytes.HasPrefix(rest, []byte(`&"`)): // the escapes can spell any name
-			h.changes, h.taints = true, h.taints || is(before, "set", "session") || bytes.HasSuffix(before, []byte("."))
-		case is(name, "setseed", "dblink_connect"):
-			h.taints = h.taints || bytes.HasPrefix(bytes.TrimSpace(rest), []byte("("))
-		case is(word, "seed") && is(before, "set") && count == 2, is(word, "load") && count == 1:
-			h.taints = true
-		case is(word, "session") && is(before, "reset") && len(h.resets) < maxNames: // RESET SESSION AUTHORIZATION
-			h.resets = append(h.resets, "role")
-		case is(before, "reset") && len(h.resets) < maxNames:
-			h.resets = append(h.resets, strings.ToLower(string(word)))
-		case is(word, "temp", "temporary"):
-			h.changes = h.changes || is(before, "create", "into", "local", "global", "replace")
-		case len(word) >= 7 && is(word[:3], "pg_"), len(name) >= 7 && is(name[:3], "pg_"):
-			lower := strings.ToLower(string(word))
-			h.changes = h.changes || strings.HasPrefix(lower, "pg_temp") || strings.Contains(lower, "advisory") && !strings.Contains(lower, "xact")
-		}
-		h.dropsAll = h.dropsAll || is(word, "all") && is(before, "deallocate", "prepare", "discard")
-		if count == 1 {
-			updates = is(word, "update", "insert") && bytes.IndexByte(bytes.TrimRight(rest, "; \n\x00"), ';') < 0
-			if is(word, "deallocate") {
-				h.deallocates = deallocated(rest)
-			}
-		}
-		before = word
-	}
-	if h.changes || h.sets && !updates {
-		h.names = customNames(nil, sql)
-		h.taints = h.taints || h.changes && len(h.names) == maxNames
-	}
-	return h
-}
-
 func is(word []byte, keywords ...string) bool {
 	return slices.ContainsFunc(keywords, func(k string) bool { return len(k) == len(word) && bytes.EqualFold(word, []byte(k)) })
 }
 
+func inWord(c byte) bool {
+	return c|0x20 >= 'a' && c|0x20 <= 'z' || c >= '0' && c <= '9' || c == '_' || c == '.' || c == '$' || c >= 0x80
+}
+
 func nextWord(b []byte) (word, rest []byte) {
-	inWord := func(c byte) bool {
-		return c|0x20 >= 'a' && c|0x20 <= 'z' || c >= '0' && c <= '9' || c == '_' || c == '.' || c == '$' || c >= 0x80
-	}
 	start := 0
 	for start < len(b) && !inWord(b[start]) {
 		start++
@@ -100,9 +48,15 @@ func nextWord(b []byte) (word, rest []byte) {
 	return b[start:end], b[end:]
 }
 
+// mayBeCall reports whether the text after a name begins with a parenthesis, or could do so past the lookahead.
+func mayBeCall(rest []byte) bool {
+	text := bytes.TrimSpace(rest)
+	return bytes.HasPrefix(text, []byte("(")) || len(text) == 0 && len(rest) == lookahead
+}
+
 // isLocalCall reports whether set_config's arguments plainly end with true.
 func isLocalCall(arguments []byte) bool {
-	list, _, _ := bytes.Cut(arguments[:min(len(arguments), 512)], []byte(")"))
+	list, _, _ := bytes.Cut(arguments, []byte(")"))
 	last := list[bytes.LastIndexByte(list, ',')+1:]
 	return bytes.Count(list, []byte("(")) == 1 && bytes.Count(list, []byte("'"))%2 == 0 && is(bytes.TrimSpace(last), "true")
 }
@@ -115,7 +69,6 @@ var (
 
 // computedName reports whether set_config's first argument is neither a plain string nor a parameter.
 func computedName(arguments []byte) bool {
-	arguments = arguments[:min(len(arguments), 512)]
 	return call.Match(arguments) && !plainName.Match(arguments)
 }
 
@@ -134,6 +87,9 @@ func deallocated(text []byte) string {
 
 // customNames adds the words with a dot in text to names.
 func customNames(names []string, text []byte) []string {
+	if len(names) == maxNames || bytes.IndexByte(text, '.') < 0 {
+		return names
+	}
 	text = bytes.ReplaceAll(text, []byte(`"`), nil)
 	for word, rest := nextWord(text); len(word) > 0 && len(names) < maxNames; word, rest = nextWord(rest) {
 		if bytes.IndexByte(word, '.') > 0 && word[0] > '9' && len(word) < 200 {

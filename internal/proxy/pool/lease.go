@@ -295,6 +295,9 @@ func (c *client) leave() {
 	c.mu.Lock()
 	b := c.active
 	c.active = nil
+	for _, s := range c.spools {
+		s.close()
+	}
 	c.mu.Unlock()
 	if b != nil {
 		b.close()

@@ -10,7 +10,8 @@ import (
 
 // statement is one that a client has prepared with Parse.
 type statement struct {
-	parse []byte // the whole message
+	parse []byte // the whole message, but without the text if that is in spool
+	spool *spool
 	hints
 	judgedBy  *catalog // see scan
 	described bool     // parse names the type of each parameter, and columns is known
@@ -49,7 +50,9 @@ type ledger struct {
 	changed    *debt // that statement has other columns now
 	refusing   bool  // the next error is the answer to the use of that statement
 
-	behind []byte // to be sent after the client's message
+	behind  []byte     // to be sent after the client's message
+	spooled *spool     // the text of the first Parse that is to be sent ahead of it
+	parsed  *statement // by the client's last Parse
 
 	defines bool // the transaction may have changed the catalog
 
@@ -82,8 +85,8 @@ func (l *ledger) begin(prepared map[string]bool, code *catalog, pinned bool) {
 	clear(l.changing)
 }
 
-// request records a client's message, of which body may be only the start unless it is a Parse. It
-// returns what must be sent ahead of it.
+// request records a client's message, of which body may be only the start unless it is a Parse that is
+// not streamed. It returns what must be sent ahead of it.
 func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 	if l.skipping && (kind == 'Q' || kind == 'F') {
 		return nil
@@ -156,6 +159,7 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 func (l *ledger) parse(body, whole []byte) (ahead []byte) {
 	b, _ := cString(body)
 	name, s := string(b), &statement{parse: whole}
+	l.parsed = s
 	if name != "" && l.statements[name] != nil { // let Postgres refuse the duplicate
 		ahead = l.placeholder(name)
 		l.change(name)
@@ -183,11 +187,12 @@ func (l *ledger) ensure(name string) (ahead []byte) {
 		return nil
 	}
 	ahead = l.vacate(name)
-	if s.reading != "" && s.reading != l.reading(s) { // Postgres then refuses the client's message
+	textLost := s.spool != nil && s.spool.err != nil
+	if textLost || s.reading != "" && s.reading != l.reading(s) { // Postgres then refuses the client's message
 		l.refusing = true
 		return ahead
 	}
-	l.prepared[name] = true
+	l.prepared[name], l.spooled = true, s.spool
 	l.change(name)
 	l.owed = append(l.owed, debt{kind: '1', name: name, injected: true})
 	if s.columns == "" {

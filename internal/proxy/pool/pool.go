@@ -42,6 +42,8 @@ type Options struct {
 	Wait   time.Duration // how long a client may wait for a backend
 	Shared bool          // do not reset backends between clients
 	Log    *slog.Logger
+
+	SpoolDir string // holds the texts of long prepared statements
 }
 
 // Pool serves the pooled port. Its methods may be called concurrently.

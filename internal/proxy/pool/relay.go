@@ -31,7 +31,7 @@ func (c *client) request() error {
 		return c.requestData(kind, size)
 	case kind == 'X':
 		return c.terminate()
-	case kind == 'P' || kind == 'Q' && size > bufferSize:
+	case kind == 'P' && size <= maxHeldParse:
 		if whole, err = c.take(size); err != nil {
 			return err
 		}
@@ -41,22 +41,31 @@ func (c *client) request() error {
 			return err
 		}
 	}
-	if err = c.record(kind, body, whole); err != nil {
+	switch {
+	case kind == 'P' && whole == nil:
+		return c.streamParse(body, size)
+	case kind == 'Q' && size > bufferSize:
+		return c.streamQuery(body, size)
+	}
+	behind, err := c.record(kind, body, whole)
+	if err != nil {
 		return err
 	}
+	_, _ = c.requests.Write(whole)
+	_, _ = c.requests.Write(behind)
 	return c.forward(c.requests, size)
 }
 
-// record notes a request in the ledger, and writes whole and what the ledger adds to it.
-func (c *client) record(kind byte, body, whole []byte) error {
+// record notes a request in the ledger, and writes what must go ahead of it. It returns what must follow a Parse.
+func (c *client) record(kind byte, body, whole []byte) (behind []byte, err error) {
 	if err := c.awaitReset(kind); err != nil {
-		return err
+		return nil, err
 	}
 	c.mu.Lock()
 	if c.active == nil {
 		c.mu.Unlock()
-		if err := c.begin(kind == 'P' && c.preparesOnly(body)); err != nil {
-			return err
+		if err := c.begin(whole != nil && c.preparesOnly(body)); err != nil {
+			return nil, err
 		}
 		c.mu.Lock()
 		c.synced = kind == 'S'
@@ -64,22 +73,32 @@ func (c *client) record(kind byte, body, whole []byte) error {
 	c.sending = true
 	for c.ledger.undecided(kind, body) {
 		if err := c.awaitProgress(encode(&pgproto3.Flush{})); err != nil {
-			return err
+			return nil, err
 		}
+	}
+	if kind == 'B' && len(c.spools) > 0 {
+		c.rejudge(body)
 	}
 	c.idle, c.sending = false, false // the backend now owes an answer
 	ahead := c.ledger.request(kind, body, whole)
-	behind := c.ledger.behind
-	for c.ledger.behind = nil; c.ledger.verifying; ahead = c.ledger.verified() {
+	behind, text := c.ledger.behind, c.ledger.spooled
+	c.ledger.behind, c.ledger.spooled = nil, nil
+	if text != nil {
+		c.mu.Unlock()
+		if err := c.sendWithText(ahead, text); err != nil {
+			return nil, err
+		}
+		c.mu.Lock()
+		ahead = nil
+	}
+	for ; c.ledger.verifying; ahead = c.ledger.verified() {
 		if err := c.awaitProgress(ahead); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	c.mu.Unlock()
 	_, _ = c.requests.Write(ahead)
-	_, _ = c.requests.Write(whole)
-	_, _ = c.requests.Write(behind) // only after a whole message
-	return nil
+	return behind, nil
 }
 
 // awaitProgress sends what is buffered, and waits until the ledger has recorded an answer. The caller
@@ -320,6 +339,7 @@ func (c *client) endTransaction() bool {
 	}
 	c.active.user.Store(nil)
 	c.active = nil
+	c.closeUnusedSpools()
 	return true
 }
 

@@ -66,7 +66,7 @@ func (w wire) peek(size int) ([]byte, error) {
 
 // take consumes the next message, and returns it with its header.
 func (w wire) take(size int) ([]byte, error) {
-	if size <= bufferSize {
+	if size <= maxHeldParse {
 		b := make([]byte, size)
 		_, err := io.ReadFull(w.in, b)
 		return b, err
