@@ -2,20 +2,11 @@ package pool
 
 import (
 	"bytes"
-	"cmp"
 	"maps"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 )
-
-// catalogLife is how long a catalog is believed while the database's functions stay the same. A new
-// view, default or policy can call a function too.
-const catalogLife = 10 * time.Second
 
 // catalog lists the code in a database that can leave state in a session. It is read-only.
 type catalog struct {
@@ -33,17 +24,24 @@ type definition struct {
 	body      string // its text, or the name of something that it uses
 }
 
-// catalogSQL lists the definitions: functions, what uses a function or a view, and stored expressions
-// that call a built-in function which leaves state or reads a setting. A body that cannot be read counts as dynamic SQL.
+// sessionFunctions are the built-in functions that leave state or read a setting.
+var sessionFunctions = append([]string{"current_setting", "set_config", "setseed",
+	"pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"}, runsSQL...)
+
+// builtinSQL has a pattern for a call of one of the sessionFunctions in a stored expression.
+var builtinSQL = `builtin AS (SELECT ':funcid (' || pg_catalog.string_agg(oid::pg_catalog.text, '|') || ') ' AS call FROM pg_catalog.pg_proc
+	WHERE proname = ANY ('{` + strings.Join(sessionFunctions, ",") + `}'))`
+
+// catalogSQL lists the definitions: functions, what uses a function or a view, and the rules and policies
+// that call one of the sessionFunctions. A body that cannot be read counts as dynamic SQL.
 // Of the functions in C, only volatile ones and isn_weak change anything, and those of some common libraries do not.
 var catalogSQL = `WITH functions AS (SELECT p.oid AS id, proname, prosrc, probin, provolatile, prorettype, lanname IN ('c', 'internal') AS compiled, lanname IN ('sql', 'plpgsql') AS readable
 	FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = prolang WHERE p.oid >= 16384),
-used AS (SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass AS class, id, proname AS name, compiled FROM functions
-	UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, oid, relname, false FROM pg_catalog.pg_class WHERE oid >= 16384 AND relkind = 'v'),
-rules AS (SELECT r.oid, ev_action, ev_qual, CASE WHEN relkind = 'v' THEN relname ELSE '' END AS name
+rules AS (SELECT r.oid, ev_class, ev_action, ev_qual, CASE WHEN relkind = 'v' THEN relname ELSE '' END AS name
 	FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_class c ON c.oid = ev_class WHERE r.oid >= 16384 AND relkind <> 'm'),
-builtin AS (SELECT ':funcid (' || pg_catalog.string_agg(oid::pg_catalog.text, '|') || ') ' AS call FROM pg_catalog.pg_proc
-	WHERE proname = ANY ('{current_setting,set_config,setseed,pg_advisory_lock,pg_advisory_lock_shared,pg_try_advisory_lock,pg_try_advisory_lock_shared,` + strings.Join(runsSQL, ",") + `}'))
+used AS (SELECT 'pg_catalog.pg_proc'::pg_catalog.regclass AS class, id, proname AS name, compiled FROM functions
+	UNION ALL SELECT 'pg_catalog.pg_class'::pg_catalog.regclass, ev_class, name, false FROM rules WHERE name <> ''),
+` + builtinSQL + `
 SELECT ` + hexOf("name") + `, ` + hexOf("arguments") + `, ` + hexOf("body") + ` FROM (
 	SELECT CASE WHEN NOT compiled AND prorettype = 'pg_catalog.trigger'::pg_catalog.regtype THEN '' ELSE proname END::pg_catalog.text,
 		pg_catalog.pg_get_function_arguments(id), CASE WHEN compiled THEN 'EXECUTE' WHEN NOT readable THEN 'EXECUTE ' || prosrc
@@ -56,12 +54,21 @@ SELECT ` + hexOf("name") + `, ` + hexOf("arguments") + `, ` + hexOf("body") + ` 
 		WHERE CASE WHEN classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass THEN r.oid IS NOT NULL
 			ELSE NOT u.compiled OR classid::pg_catalog.regclass::pg_catalog.text ~ 'pg_(proc|attrdef|trigger|event_trigger|policy|constraint|operator|cast)$' END
 	UNION SELECT name, '', pg_catalog.pg_get_ruledef(oid) FROM rules, builtin WHERE pg_catalog.concat(ev_action, ev_qual) ~ call
-	UNION SELECT '', '', pg_catalog.pg_get_triggerdef(oid) FROM pg_catalog.pg_trigger, builtin WHERE tgqual::pg_catalog.text ~ call
-	UNION SELECT '', '', pg_catalog.pg_get_expr(tree, relation) FROM builtin, (SELECT adbin, adrelid FROM pg_catalog.pg_attrdef
-		UNION ALL SELECT conbin, conrelid FROM pg_catalog.pg_constraint UNION ALL SELECT typdefaultbin, 0 FROM pg_catalog.pg_type
-		UNION ALL SELECT polqual, polrelid FROM pg_catalog.pg_policy UNION ALL SELECT polwithcheck, polrelid FROM pg_catalog.pg_policy) e (tree, relation)
+	UNION SELECT '', '', pg_catalog.pg_get_expr(tree, polrelid) FROM builtin, pg_catalog.pg_policy, LATERAL (VALUES (polqual), (polwithcheck)) e (tree)
 		WHERE tree::pg_catalog.text ~ call
 ) d (name, arguments, body)`
+
+// expressionsSQL lists the defaults, constraints and trigger conditions that call one of the sessionFunctions.
+// There are some for each table, and they are slow to search, so it skips the rows that fail a condition.
+func expressionsSQL(condition string) string {
+	return `WITH ` + builtinSQL + ` SELECT ` + hexOf("body") + ` FROM (
+	SELECT pg_catalog.pg_get_triggerdef(oid) FROM pg_catalog.pg_trigger, builtin WHERE ` + condition + ` AND tgqual::pg_catalog.text ~ call
+	UNION SELECT pg_catalog.pg_get_expr(tree, relation) FROM builtin, (SELECT adbin, adrelid FROM pg_catalog.pg_attrdef WHERE ` + condition + `
+		UNION ALL SELECT conbin, conrelid FROM pg_catalog.pg_constraint WHERE ` + condition + `
+		UNION ALL SELECT typdefaultbin, 0 FROM pg_catalog.pg_type WHERE ` + condition + `) e (tree, relation)
+		WHERE tree::pg_catalog.text ~ call
+) d (body)`
+}
 
 var (
 	// updateSet matches the SET of an UPDATE, or a comment that could end like one.
@@ -152,72 +159,4 @@ func (c *catalog) find(word []byte) (found, taints bool) {
 		found, taints = found || ok, taints || t
 	}
 	return found, taints
-}
-
-// catalogWatch keeps a group's catalog current.
-type catalogWatch struct {
-	current atomic.Pointer[catalog] // changes only with its content; set by the first login
-	loaded  atomic.Int64            // when it was read; 0 after DDL
-
-	mu        sync.Mutex // held for a check
-	checked   time.Time  // when the last one began
-	functions string     // see checkSQL
-	lockers   []string   // the process IDs with an advisory lock
-}
-
-// checkSQL returns a value that changes with any function, and the sessions that hold an advisory lock.
-const checkSQL = `SELECT (SELECT pg_catalog.sum(pg_catalog.hashtext(xmin::pg_catalog.text)) FROM pg_catalog.pg_proc WHERE oid >= 16384),
-	(SELECT pg_catalog.string_agg(pid::pg_catalog.text, ' ') FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory')`
-
-func (w *catalogWatch) isStale() bool { return time.Since(time.Unix(0, w.loaded.Load())) > catalogLife }
-
-// load reads the catalog with a new backend, unless it is recent.
-func (w *catalogWatch) load(b *backend) {
-	if b.group.pool.o.Shared {
-		w.current.CompareAndSwap(nil, &catalog{})
-	} else if w.current.Load() == nil || w.isStale() {
-		w.check(b, b.login.began)
-	}
-}
-
-// check returns the catalog as it was at some moment after since, and whether b then held an advisory
-// lock. It asks b, unless another backend has been asked meanwhile. So one query serves many changes of clients.
-func (w *catalogWatch) check(b *backend, since time.Time) (_ *catalog, holdsLock bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.checked.After(since) {
-		began := time.Now()
-		r := b.query(checkSQL)[0]
-		if r.err != nil {
-			w.current.CompareAndSwap(nil, &catalog{anywhere: true})
-			return w.current.Load(), true
-		}
-		if (r.rows[0][0] != w.functions || w.isStale()) && !w.reload(b) {
-			return w.current.Load(), true
-		}
-		w.checked, w.functions, w.lockers = began, r.rows[0][0], strings.Fields(r.rows[0][1])
-	}
-	return w.current.Load(), slices.Contains(w.lockers, strconv.Itoa(int(b.key.ProcessID)))
-}
-
-// reload reports false if the backend has failed. A catalog that the role cannot read may contain anything.
-func (w *catalogWatch) reload(b *backend) bool {
-	w.loaded.Store(time.Now().UnixNano())
-	r := b.query("SET LOCAL jit = off; SET LOCAL lock_timeout = 100; " + catalogSQL)[0]
-	var definitions []definition
-	for _, row := range r.rows {
-		definitions = append(definitions, definition{unhex(row[0]), unhex(row[1]), unhex(row[2])})
-	}
-	next, old := newCatalog(definitions), w.current.Load()
-	if r.err != nil {
-		next.anywhere, next.names = true, cmp.Or(old, next).names
-	}
-	if b.dead.Load() && old != nil {
-		w.loaded.Store(0)
-		return false
-	}
-	if old == nil || next.anywhere != old.anywhere || !maps.Equal(next.stateful, old.stateful) || !slices.Equal(next.names, old.names) {
-		w.current.Store(next)
-	}
-	return true
 }

@@ -3,6 +3,7 @@ package pool
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync/atomic"
 	"time"
 
@@ -49,10 +50,32 @@ func (p *Pool) join(c *client, key groupKey, v verifier, clientKey []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.groups[key] == nil {
-		p.groups[key] = &group{groupKey: key, pool: p, verifier: v, key: clientKey, options: map[string]int{}, admissions: map[string]*profile{}}
+		p.groups[key] = &group{groupKey: key, pool: p, verifier: v, key: clientKey, options: map[string]int{}, admissions: map[string]*profile{},
+			watch: catalogWatch{cache: p.useCatalog(key.database)}}
 	}
 	c.group = p.groups[key]
 	c.group.options[c.options]++
+}
+
+// useCatalog returns a database's cache for a new group. The caller holds mu.
+func (p *Pool) useCatalog(database string) *catalogCache {
+	if p.catalogs[database] == nil {
+		p.catalogs[database] = &catalogCache{}
+	}
+	p.catalogs[database].groups++
+	return p.catalogs[database]
+}
+
+// forgetUnused drops the groups that have neither a client nor a backend, and then their catalogs. The caller holds mu.
+func (p *Pool) forgetUnused() {
+	for key, g := range p.groups {
+		if len(g.options) == 0 && g.places == 0 {
+			delete(p.groups, key)
+			g.watch.cache.groups--
+			g.watch.cache.used = time.Now()
+		}
+	}
+	maps.DeleteFunc(p.catalogs, func(_ string, k *catalogCache) bool { return k.groups == 0 && time.Since(k.used) > remember })
 }
 
 // admit asks Postgres whether it accepts this login. That covers every rule, right and limit, without

@@ -21,6 +21,7 @@ type hints struct {
 	taints      bool     // it may leave state that neither a query shows nor DISCARD ALL resets
 	names       []string // words that could name custom settings, which pg_settings does not list
 	resets      []string // the settings that it resets, in lower case
+	defines     bool     // if it is DDL, it may change the catalog
 	dropsAll    bool     // it drops all prepared statements
 	deallocates string   // the statement that it drops
 }
@@ -102,8 +103,8 @@ func customNames(names []string, text []byte) []string {
 }
 
 // effectOf reports whether a command with this tag may have changed the session's state, and whether
-// it may have changed the catalog. sets is that of the hints.
-func effectOf(tag []byte, sets, pinned bool) (changes, defines bool) {
+// it may be DDL. sets is that of the hints.
+func effectOf(tag []byte, sets, pinned bool) (changes, ddl bool) {
 	switch word, _ := nextWord(tag); string(word) {
 	case "SET":
 		return sets, false

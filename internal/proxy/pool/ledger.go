@@ -54,7 +54,9 @@ type ledger struct {
 	spooled *spool     // the text of the first Parse that is to be sent ahead of it
 	parsed  *statement // by the client's last Parse
 
-	defines bool // the transaction may have changed the catalog
+	// These describe the transaction.
+	ddl     bool // a command tag may be that of DDL
+	defines bool // see hints
 
 	// These describe the statements since the last inspection.
 	sets    bool     // see hints
@@ -81,7 +83,7 @@ type debt struct {
 
 // begin starts a transaction on a backend that owes nothing.
 func (l *ledger) begin(prepared map[string]bool, code *catalog, pinned bool) {
-	l.prepared, l.catalog, l.pinned, l.defines = prepared, code, pinned, false
+	l.prepared, l.catalog, l.pinned, l.ddl, l.defines = prepared, code, pinned, false, false
 	clear(l.changing)
 }
 
@@ -233,7 +235,7 @@ func (l *ledger) forget(name string) {
 // the Parse that gives it something to drop.
 func (l *ledger) note(h hints) (ahead []byte) {
 	l.sets, l.dirty, l.tainted = l.sets || h.sets, l.dirty || h.changes || h.taints, l.tainted || h.taints
-	l.droppingAll = h.dropsAll
+	l.droppingAll, l.defines = h.dropsAll, l.defines || h.defines
 	if len(l.resets) < maxNames {
 		l.resets = append(l.resets, h.resets...)
 	}
@@ -271,8 +273,8 @@ func (l *ledger) completed(tag []byte) {
 		l.owed[0].dropped = nil
 	}
 	l.answered('C')
-	changes, defines := effectOf(tag, l.sets, l.pinned)
-	l.dirty, l.defines = l.dirty || changes, l.defines || defines
+	changes, ddl := effectOf(tag, l.sets, l.pinned)
+	l.dirty, l.ddl = l.dirty || changes, l.ddl || ddl
 	if string(tag) == "DISCARD ALL" {
 		l.resets = []string{"all", "role"}
 	}

@@ -111,7 +111,7 @@ func (p *Pool) Run(ctx context.Context) {
 	for wait.Sleep(ctx, sweepInterval) {
 		p.update(func() {
 			p.sweep(time.Now())
-			maps.DeleteFunc(p.groups, func(_ groupKey, g *group) bool { return len(g.options) == 0 && g.places == 0 })
+			p.forgetUnused()
 		})
 		p.status.Store(p.check())
 	}

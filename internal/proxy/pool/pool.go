@@ -67,14 +67,16 @@ type Pool struct {
 	announced  uint64 // the last drain that was complete
 	clients    map[*client]struct{}
 	groups     map[groupKey]*group
-	known      map[login]time.Time // when Postgres last admitted them
+	catalogs   map[string]*catalogCache // by database
+	known      map[login]time.Time      // when Postgres last admitted them
 	standing   map[login]refusal
 }
 
 // New returns a pool that needs Run, and holds its clients until SetLogins.
 func New(o Options) *Pool {
 	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), probing: make(chan struct{}, 1), preparing: make(chan struct{}, 1),
-		clients: map[*client]struct{}{}, groups: map[groupKey]*group{}, known: map[login]time.Time{}, standing: map[login]refusal{}}
+		clients: map[*client]struct{}{}, groups: map[groupKey]*group{}, catalogs: map[string]*catalogCache{},
+		known: map[login]time.Time{}, standing: map[login]refusal{}}
 	p.budget.size = o.Size
 	p.redispatch = time.AfterFunc(math.MaxInt64, func() { p.update(func() {}) })
 	p.status.Store(&Status{})

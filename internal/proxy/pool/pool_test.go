@@ -46,6 +46,24 @@ func TestScan(t *testing.T) {
 	}
 }
 
+func TestOnlyDDLThatNamesCodeChangesTheCatalog(t *testing.T) {
+	for sql, want := range map[string]bool{
+		"CREATE TEMP TABLE t (id serial PRIMARY KEY, at timestamptz DEFAULT now())":   false,
+		"DO $$ BEGIN CREATE TEMP TABLE t (); ALTER TABLE t ADD a int; END $$":         false,
+		"SELECT set_config('app.x', '1', true), set_tenant(1)":                        false,
+		"CREATE TEMP TABLE t (a text DEFAULT pg_catalog.set_config('a.b', '', true))": true,
+		"ALTER TABLE t ADD CHECK (public.Set_Tenant(1) <> '')":                        true,
+		"CREATE POLICY own ON t USING (a = current_setting('app.x'))":                 true,
+		`CREATE VIEW v AS SELECT U&"set\005ftenant"(1)`:                               true,
+		"CREATE TRIGGER t AFTER INSERT ON t EXECUTE PROCEDURE f()":                    true,
+		"DO $$ BEGIN EXECUTE (SELECT sql FROM t); END $$":                             true,
+	} {
+		if got := scan([]byte(sql), &catalog{stateful: map[string]bool{"set_tenant": false}}); got.defines != want {
+			t.Errorf("%s: %v", sql, got.defines)
+		}
+	}
+}
+
 func newLedger() *ledger {
 	return &ledger{statements: map[string]*statement{}, prepared: map[string]bool{}, catalog: &catalog{}}
 }

@@ -349,8 +349,8 @@ func (c *client) endTransaction() bool {
 // the sweep if it changes all the time, unless a RESET may have exposed the backend's own defaults.
 func (c *client) finish(b *backend, last []byte) {
 	p, l := c.pool, &c.ledger
-	if l.defines {
-		c.group.watch.loaded.Store(0)
+	if l.ddl {
+		c.group.watch.cache.noteDDL(l.defines, l.catalog)
 	}
 	b.idleSince = time.Now()
 	if !l.dirty {

@@ -12,6 +12,10 @@ const (
 	longWord = 256
 )
 
+// codeWords are those without which DDL changes no catalog, unless it names something that the catalog lists.
+// A DO block in another language can run any statement.
+var codeWords = append([]string{"function", "procedure", "routine", "extension", "execute", "language"}, sessionFunctions...)
+
 // scanner finds the hints of a statement whose text may come in pieces, and holds only about one piece.
 // It does not tell code from strings and comments, because DO blocks and set_config have names in strings.
 type scanner struct {
@@ -23,6 +27,8 @@ type scanner struct {
 	count      int    // of the words
 	updates    bool   // the text is one UPDATE or INSERT, whose SET changes no setting
 	terminated bool   // that statement has had a semicolon
+	ddl        bool   // a word can begin DDL
+	usesCode   bool   // a word could make that DDL matter to the catalog
 }
 
 // scan returns the hints of a whole text.
@@ -61,6 +67,7 @@ func endOfWords(text []byte) int {
 func (s *scanner) end() hints {
 	s.words(len(s.pending))
 	h := s.found
+	h.defines = s.ddl && s.usesCode
 	if !h.changes && (!h.sets || s.updates) {
 		h.names = nil
 		return h
@@ -94,9 +101,13 @@ func (s *scanner) word(word, rest []byte) {
 	h.sets = h.sets || is(before, "set") && !is(word, "local", "transaction", "constraints")
 	if len(s.code.stateful) > 0 {
 		found, taints := s.code.find(word)
-		h.changes, h.taints = h.changes || found, h.taints || taints
+		h.changes, h.taints, s.usesCode = h.changes || found, h.taints || taints, s.usesCode || found
 	}
-	switch name := word[bytes.LastIndexByte(word, '.')+1:]; { // without its schema
+	name := word[bytes.LastIndexByte(word, '.')+1:] // without its schema
+	s.ddl = s.ddl || is(word, "create", "alter", "do")
+	escaped := is(name, "u") && bytes.HasPrefix(rest, []byte(`&"`)) // the escapes can spell any name
+	s.usesCode = s.usesCode || escaped || is(name, codeWords...)
+	switch {
 	case is(name, "set_config"):
 		if m := nullValue.FindSubmatch(rest); m != nil && len(h.resets) < maxNames {
 			h.resets = append(h.resets, setToNull+strings.ToLower(string(m[1])))
@@ -106,7 +117,7 @@ func (s *scanner) word(word, rest []byte) {
 		}
 	case is(name, "pg_settings"), is(name, runsSQL...), is(word, "execute") && (s.count == 1 || is(before, "analyze")):
 		h.changes = true
-	case is(name, "u") && bytes.HasPrefix(rest, []byte(`&"`)): // the escapes can spell any name
+	case escaped:
 		h.changes, h.taints = true, h.taints || is(before, "set", "session") || bytes.HasSuffix(before, []byte("."))
 	case is(name, "setseed", "dblink_connect"):
 		h.taints = h.taints || mayBeCall(rest)

@@ -149,7 +149,7 @@ func (c *client) rejudge(bind []byte) {
 	c.mu.Lock()
 	s.judgedBy = code
 	if err != nil {
-		s.changes, s.taints = true, true
+		s.changes, s.taints, s.defines = true, true, true
 		return
 	}
 	s.hints = text.end()
