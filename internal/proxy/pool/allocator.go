@@ -2,6 +2,7 @@ package pool
 
 import (
 	"slices"
+	"sort"
 	"time"
 )
 
@@ -19,8 +20,9 @@ const (
 type allocator struct {
 	budget   budget
 	backends []*backend
-	places   int      // backends and reserved logins, without the extra ones
-	queued   []*group // those with waiters
+	places   int        // backends and reserved logins, without the extra ones
+	queued   []*group   // those with waiters, in the order of their longest
+	idle     []*backend // see idleBackends
 }
 
 // waiter is a client in its group's queue.
@@ -44,12 +46,13 @@ func (a *allocator) reserve(g *group, n int) {
 // enqueue keeps the queue in order of arrival, also for a client whose grant was of no use.
 func (a *allocator) enqueue(w *waiter) {
 	g := w.client.group
-	if len(g.queue) == 0 {
-		a.queued = append(a.queued, g)
-	}
 	i := len(g.queue)
 	for i > 0 && g.queue[i-1].since.After(w.since) {
 		i--
+	}
+	if i == 0 {
+		a.unlist(g)
+		defer a.list(g)
 	}
 	g.queue = slices.Insert(g.queue, i, w)
 }
@@ -58,31 +61,75 @@ func (a *allocator) enqueue(w *waiter) {
 func (a *allocator) dequeue(w *waiter) bool {
 	g := w.client.group
 	i := slices.Index(g.queue, w)
-	if i < 0 {
-		return false
+	switch {
+	case i == 0:
+		a.unlist(g)
+		g.queue[0], g.queue = nil, g.queue[1:]
+		a.list(g)
+	case i > 0:
+		g.queue = slices.Delete(g.queue, i, i+1)
 	}
-	if g.queue = slices.Delete(g.queue, i, i+1); len(g.queue) == 0 {
-		a.queued = slices.DeleteFunc(a.queued, func(other *group) bool { return other == g })
+	return i >= 0
+}
+
+// list puts a group with waiters into queued.
+func (a *allocator) list(g *group) {
+	if len(g.queue) == 0 {
+		return
 	}
-	return true
+	i := sort.Search(len(a.queued), func(i int) bool { return a.queued[i].queue[0].since.After(g.queue[0].since) })
+	a.queued = slices.Insert(a.queued, i, g)
+}
+
+func (a *allocator) unlist(g *group) {
+	if len(g.queue) > 0 {
+		i := slices.Index(a.queued, g)
+		a.queued = slices.Delete(a.queued, i, i+1)
+	}
 }
 
 // dispatch serves the waiters, longest first. It reports whether time alone may serve another.
 func (a *allocator) dispatch(now time.Time) (again bool) {
-	for i := 0; i < len(a.queued); i++ {
-		if i == 0 {
-			slices.SortFunc(a.queued, func(g, h *group) int { return g.queue[0].since.Compare(h.queue[0].since) })
+	for {
+		w, given, soon := a.next(now)
+		again = again || soon
+		if w == nil {
+			return again
 		}
-		w := a.queued[i].queue[0]
-		given, ok, soon := a.choose(w.client, w.since, now, true)
-		if again = again || soon; ok {
-			a.dequeue(w)
-			a.apply(w.client.group, given, now)
-			w.granted <- given
-			i = -1
+		a.dequeue(w)
+		a.apply(w.client.group, given, now)
+		w.granted <- given
+	}
+}
+
+// next returns the longest waiter that can be served, or nil. It runs after each transaction, so it
+// looks at no waiter while there is nothing to give.
+func (a *allocator) next(now time.Time) (_ *waiter, _ grant, again bool) {
+	idle := a.idleBackends()
+	if len(idle) == 0 && a.places >= a.budget.total(now) {
+		return nil, grant{}, false
+	}
+	for _, g := range a.queued {
+		w := g.queue[0]
+		given, ok, soon := a.choose(w.client, idle, w.since, now, true)
+		again = again || soon
+		if ok {
+			return w, given, again
 		}
 	}
-	return again
+	return nil, grant{}, again
+}
+
+// idleBackends returns those that could change clients. The result is valid until the next call.
+func (a *allocator) idleBackends() []*backend {
+	clear(a.idle)
+	a.idle = a.idle[:0]
+	for _, b := range a.backends {
+		if !b.claimed && !b.pinned {
+			a.idle = append(a.idle, b)
+		}
+	}
+	return a.idle
 }
 
 func (a *allocator) apply(g *group, given grant, now time.Time) {
@@ -97,14 +144,13 @@ func (a *allocator) apply(g *group, given grant, now time.Time) {
 // choose prefers a backend without a client, then a new one, and then the one that has been idle longest.
 // Unless mayTake is set, it leaves other clients' backends alone. If there is nothing, soon reports
 // whether an idle backend is only too recently used.
-func (a *allocator) choose(c *client, since, now time.Time, mayTake bool) (given grant, ok, soon bool) {
+func (a *allocator) choose(c *client, idle []*backend, since, now time.Time, mayTake bool) (given grant, ok, soon bool) {
 	g, limit := c.group, a.budget.perGroup()
 	mayLogIn := now.After(g.refusedUntil)
 	mayGrow := mayLogIn && (limit == 0 || g.places < limit)
 	var unused, victim *backend
-	for _, b := range a.backends {
+	for _, b := range idle {
 		switch usable := b.serves(c); {
-		case b.claimed || b.pinned:
 		case usable && b.owner == nil:
 			if unused == nil || b.idleSince.After(unused.idleSince) { // so that the others expire
 				unused = b
@@ -133,6 +179,9 @@ func keepsTurn(b *backend, g *group, since, now time.Time) bool {
 	idle, waited := now.Sub(b.idleSince), now.Sub(since)
 	if b.group == g {
 		return idle < turnGap && waited < turnWait
+	}
+	if b.announced && b.holder == nil && idle < evictAfter { // its owner has logged in, and its first statement is on the way
+		return true
 	}
 	hasFairShare := g.places+1 >= b.group.places
 	return hasFairShare && idle < evictAfter && min(waited, now.Sub(g.served)) < evictAfter

@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"fmt"
 	"testing"
 	"time"
 )
@@ -23,6 +24,25 @@ func TestBudget(t *testing.T) {
 	} {
 		if total, perGroup := c.budget.total(now), c.budget.perGroup(); total != c.total || perGroup != c.perGroup {
 			t.Errorf("%s: %d in all, %d per group", name, total, perGroup)
+		}
+	}
+}
+
+func TestProbesLeaveConnectionsFree(t *testing.T) {
+	now := time.Now()
+	for name, c := range map[string]struct {
+		budget       budget
+		places, want int
+	}{
+		"before a login": {budget{pools: 1}, firstBudget, 1},
+		"alone":          {budget{usable: 97, pools: 1, measured: now}, 77, 14},
+		"three pools":    {budget{usable: 97, pools: 3, others: 50, measured: now}, 25, 4},
+		"crowded":        {budget{usable: 97, pools: 1, others: 60, measured: now}, 32, 1},
+		"pool_size":      {budget{usable: 97, pools: 1, size: 2}, 2, 2},
+		"a large server": {budget{usable: 997, pools: 1}, 797, maxProbes},
+	} {
+		if got := c.budget.probes(c.places, now); got != c.want {
+			t.Errorf("%s: %d", name, got)
 		}
 	}
 }
@@ -89,6 +109,11 @@ func TestAllocatorChooses(t *testing.T) {
 			s.idle(other, true, evictAfter/2)
 			return grant{}
 		},
+		"not from a client that has just logged in": func(s *scene, _, other *group) grant {
+			s.idle(other, true, 0).claimed = true
+			s.idle(other, true, 0).announced = true
+			return grant{}
+		},
 		"from a busy group with more than its share": func(s *scene, _, other *group) grant {
 			s.idle(other, true, 0).claimed = true
 			return grant{s.idle(other, true, 0), true}
@@ -118,5 +143,44 @@ func TestTurnsEndInOrderOfArrival(t *testing.T) {
 	b.idleSince = s.now
 	if again := s.dispatch(s.now); again || len(first.granted) != 1 || len(second.granted) != 0 || !s.dequeue(second) || len(s.queued) != 0 {
 		t.Errorf("the first waiter has %d grants, and the second %d", len(first.granted), len(second.granted))
+	}
+}
+
+func TestGroupsAreServedInOrderOfArrival(t *testing.T) {
+	s, groups := newScene(), []*group{{}, {}, {}}
+	s.reserve(&group{}, 2)
+	waiters := make([]*waiter, 9)
+	for _, i := range []int{4, 8, 0, 3, 7, 1, 6, 2, 5} {
+		waiters[i] = s.wait(groups[i*i%5%3], time.Duration(len(waiters)-i)*time.Second)
+	}
+	for i, w := range waiters {
+		s.places--
+		s.dispatch(s.now)
+		if len(w.granted) != 1 {
+			t.Fatalf("waiter %d was passed over", i)
+		}
+	}
+}
+
+// BenchmarkDispatch is the allocator's work for one transaction, while each of many groups has a waiter.
+func BenchmarkDispatch(b *testing.B) {
+	for _, groups := range []int{200, 2000} {
+		b.Run(fmt.Sprint("groups=", groups), func(b *testing.B) {
+			s := newScene()
+			for range 77 {
+				s.idle(&group{}, true, time.Minute).claimed = true
+			}
+			for range groups {
+				s.wait(&group{}, 0)
+			}
+			for b.Loop() {
+				first := s.queued[0].queue[0]
+				s.backends[0].claimed = false
+				s.dispatch(s.now)
+				<-first.granted
+				s.enqueue(first)
+				s.dispatch(s.now)
+			}
+		})
 	}
 }

@@ -9,6 +9,8 @@ const (
 	uncountedSize = 20
 	// minFree is how many connections a pool leaves free when other sessions crowd the server.
 	minFree = 5
+	// maxProbes is enough to keep a large server busy with logins.
+	maxProbes = 32
 	// crowdedFor is how long a count of the server's sessions is believed.
 	crowdedFor = 5 * time.Second
 )
@@ -37,6 +39,20 @@ func (b *budget) total(now time.Time) int {
 	}
 	if now.Sub(b.measured) < crowdedFor {
 		n = min(n, b.usable-b.others-minFree)
+	}
+	return max(n, 1)
+}
+
+// probes is how many logins may be under way beyond the limits of a pool with so many places. The pools
+// share what the budget leaves of the server, down to minFree.
+func (b *budget) probes(places int, now time.Time) int {
+	free := b.usable / 5
+	if now.Sub(b.measured) < crowdedFor {
+		free = min(free, b.usable-b.others-places)
+	}
+	n := min((free-minFree)/max(b.pools, 1), maxProbes)
+	if size := b.perGroup(); size > 0 {
+		n = min(n, size)
 	}
 	return max(n, 1)
 }

@@ -157,7 +157,8 @@ func (c *client) logIn(startup []byte) (err error) {
 	binary.BigEndian.PutUint32(key, pid)
 	c.status = maps.Clone(c.login.status)
 	c.ledger = ledger{statements: map[string]*statement{}, status: c.status}
-	if c.pool.update(func() { c.key = key }); b != nil {
+	c.pool.update(func() { c.key, c.pool.byKey[string(key)] = key, c })
+	if b != nil {
 		c.pool.put(b)
 	}
 	welcome := append(encode(&pgproto3.AuthenticationOk{}), c.login.warnings...)

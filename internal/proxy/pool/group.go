@@ -1,7 +1,6 @@
 package pool
 
 import (
-	"context"
 	"errors"
 	"maps"
 	"sync/atomic"
@@ -39,7 +38,8 @@ type group struct {
 	// pool.mu guards the rest.
 	options      map[string]int // counts the clients by their startup parameters
 	admissions   map[string]*profile
-	places       int // see allocator
+	probing      map[string]chan struct{} // see probeTurn
+	places       int                      // see allocator
 	queue        []*waiter
 	served       time.Time // when a client last got a backend or a place
 	refusedUntil time.Time // Postgres has refused a login, so the clients share what they have
@@ -51,7 +51,7 @@ func (p *Pool) join(c *client, key groupKey, v verifier, clientKey []byte) {
 	defer p.mu.Unlock()
 	if p.groups[key] == nil {
 		p.groups[key] = &group{groupKey: key, pool: p, verifier: v, key: clientKey, options: map[string]int{}, admissions: map[string]*profile{},
-			watch: catalogWatch{cache: p.useCatalog(key.database)}}
+			probing: map[string]chan struct{}{}, watch: catalogWatch{cache: p.useCatalog(key.database)}}
 	}
 	c.group = p.groups[key]
 	c.group.options[c.options]++
@@ -79,22 +79,24 @@ func (p *Pool) forgetUnused() {
 }
 
 // admit asks Postgres whether it accepts this login. That covers every rule, right and limit, without
-// the pool knowing any of them. It returns a claimed backend unless that would take another client's.
+// the pool knowing any of them. It returns a claimed backend if the login has opened one, or has found one without a client.
 func (c *client) admit() (*backend, error) {
 	p, g := c.pool, c.group
 	for began := time.Now(); ; {
 		given, ok := c.grantAtLogin()
+		var b *backend
 		var err error
 		switch {
 		case ok:
-			var b *backend
 			if b, err = c.redeem(given); b != nil || err == nil && c.login != nil {
 				return b, nil
 			}
 		case c.login != nil:
 			return nil, nil
 		default:
-			err = c.probe()
+			if b, err = c.probe(); b != nil {
+				return b, nil
+			}
 		}
 		if e, ok := errors.AsType[*sqlError](err); ok && e.Code == tooManyConnections {
 			if c.login != nil {
@@ -121,7 +123,7 @@ func (c *client) grantAtLogin() (given grant, ok bool) {
 	if len(g.queue) > 0 || p.drain != 0 {
 		return grant{}, false
 	}
-	if given, ok, _ = p.choose(c, now, now, false); ok {
+	if given, ok, _ = p.choose(c, p.idleBackends(), now, now, false); ok {
 		p.apply(g, given, now)
 	}
 	return given, ok
@@ -133,28 +135,6 @@ func (g *group) admission(options string, now time.Time) *profile {
 		return a
 	}
 	return nil
-}
-
-// probe logs in and out again, to get an admission while the pool is full.
-func (c *client) probe() error {
-	p := c.pool
-	select {
-	case p.probing <- struct{}{}:
-		defer func() { <-p.probing }()
-	case <-c.ctx.Done():
-		return context.Cause(c.ctx)
-	}
-	p.mu.Lock()
-	admitted := c.group.admission(c.options, time.Now()) != nil
-	p.mu.Unlock()
-	if admitted {
-		return nil
-	}
-	b, err := c.group.open(c.ctx, c.params, true)
-	if err == nil {
-		p.discard(b)
-	}
-	return err
 }
 
 // makeRoom closes one of the pool's backends, because they may be what has reached a limit in Postgres.

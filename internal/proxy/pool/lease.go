@@ -317,11 +317,14 @@ func (c *client) leave() {
 		}
 	}
 	p.update(func() {
-		if delete(p.clients, c); c.group == nil {
+		delete(p.clients, c)
+		delete(p.byKey, string(c.key))
+		if c.group == nil {
 			return
 		}
 		if c.group.options[c.options]--; c.group.options[c.options] == 0 {
 			delete(c.group.options, c.options)
+			delete(c.group.probing, c.options)
 		}
 	})
 }

@@ -57,8 +57,8 @@ type refusal struct {
 
 // servesOthers reports whether a login that Postgres does not refuse has worked lately. The caller holds mu.
 func (p *Pool) servesOthers() bool {
-	for _, g := range p.groups {
-		if _, refused := p.standing[g.login]; !refused && g.countBackends() > 0 {
+	for _, b := range p.backends {
+		if _, refused := p.standing[b.group.login]; !refused {
 			return true
 		}
 	}
@@ -153,8 +153,10 @@ func (p *Pool) check() *Status {
 		s.Problem = fmt.Sprintf("pooled clients have waited for %s: %s", s.LongestWait.Round(time.Second), slowest.describe())
 	}
 	maps.DeleteFunc(p.standing, func(_ login, r refusal) bool { return time.Since(r.at) > remember })
+	servesNobody := len(p.standing) > 0 && !p.servesOthers()
 	for _, r := range p.standing {
-		if s.Refusals = append(s.Refusals, r.text); r.full || r.lockout && !p.servesOthers() {
+		s.Refusals = append(s.Refusals, r.text)
+		if r.full || r.lockout && servesNobody {
 			s.Problem = "Postgres refuses " + r.text
 		}
 	}

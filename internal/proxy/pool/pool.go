@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/subtle"
 	"crypto/tls"
 	"errors"
 	"log/slog"
@@ -14,6 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -55,8 +56,9 @@ type Pool struct {
 	hasLogins chan struct{}
 	logins    atomic.Pointer[api.ProxyLogins]
 	status    atomic.Pointer[Status]
-	// Each of these admits one connection beyond the limits: see client.admit and client.await.
-	probing, preparing chan struct{}
+	// These admit connections beyond the limits.
+	probing   *semaphore.Weighted // see client.probe
+	preparing chan struct{}       // see client.await
 
 	waited, resets, timeouts, refusals, failedLogins atomic.Int64
 
@@ -66,6 +68,7 @@ type Pool struct {
 	drain      uint64 // see SetDrain
 	announced  uint64 // the last drain that was complete
 	clients    map[*client]struct{}
+	byKey      map[string]*client // those that have logged in
 	groups     map[groupKey]*group
 	catalogs   map[string]*catalogCache // by database
 	known      map[login]time.Time      // when Postgres last admitted them
@@ -74,8 +77,8 @@ type Pool struct {
 
 // New returns a pool that needs Run, and holds its clients until SetLogins.
 func New(o Options) *Pool {
-	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), probing: make(chan struct{}, 1), preparing: make(chan struct{}, 1),
-		clients: map[*client]struct{}{}, groups: map[groupKey]*group{}, catalogs: map[string]*catalogCache{},
+	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), probing: semaphore.NewWeighted(allProbes), preparing: make(chan struct{}, 1),
+		clients: map[*client]struct{}{}, byKey: map[string]*client{}, groups: map[groupKey]*group{}, catalogs: map[string]*catalogCache{},
 		known: map[login]time.Time{}, standing: map[login]refusal{}}
 	p.budget.size = o.Size
 	p.redispatch = time.AfterFunc(math.MaxInt64, func() { p.update(func() {}) })
@@ -190,12 +193,7 @@ func (p *Pool) endClients(match func(*client) bool, why *sqlError) (n int) {
 func (p *Pool) clientByKey(key []byte) *client {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for c := range p.clients {
-		if c.key != nil && subtle.ConstantTimeCompare(c.key, key) == 1 {
-			return c
-		}
-	}
-	return nil
+	return p.byKey[string(key)]
 }
 
 // signal wakes whoever waits on a channel with a buffer of one.

@@ -1,0 +1,91 @@
+package pool
+
+import (
+	"context"
+	"time"
+)
+
+// A probe is a login beyond the pool's limits. It asks Postgres about a client for which the pool has no place.
+
+// allProbes is the capacity of Pool.probing, which the probes that may run at once divide among them.
+const allProbes = 1 << 10
+
+// probe gets an admission. It returns a claimed backend if the probe's can stay, which saves the
+// client's first transaction another login.
+func (c *client) probe() (*backend, error) {
+	p := c.pool
+	p.mu.Lock()
+	turn, atOnce := c.group.probeTurn(c.options), p.budget.probes(p.places, time.Now())
+	p.mu.Unlock()
+	select {
+	case turn <- struct{}{}:
+		defer func() { <-turn }()
+	case <-c.ctx.Done():
+		return nil, context.Cause(c.ctx)
+	}
+	b, err := c.probeWith(allProbes / int64(atOnce))
+	if atOnce > 1 && hasCode(err, tooManyConnections) { // the other probes may have reached that limit
+		return c.probeWith(allProbes)
+	}
+	return b, err
+}
+
+// probeTurn returns the lock that lets one probe answer for all clients with these options. The caller holds pool.mu.
+func (g *group) probeTurn(options string) chan struct{} {
+	if g.probing[options] == nil {
+		g.probing[options] = make(chan struct{}, 1)
+	}
+	return g.probing[options]
+}
+
+// probeWith holds a share of Pool.probing for as long as the pool has a connection too many.
+func (c *client) probeWith(share int64) (*backend, error) {
+	p := c.pool
+	if c.isAdmitted() {
+		return nil, nil
+	}
+	if p.probing.Acquire(c.ctx, share) != nil {
+		return nil, context.Cause(c.ctx)
+	}
+	defer p.probing.Release(share)
+	if c.isAdmitted() {
+		return nil, nil
+	}
+	b, err := c.group.open(c.ctx, c.params, true)
+	if err != nil {
+		return nil, err
+	}
+	if !c.takePlace() {
+		p.discard(b)
+		return nil, nil
+	}
+	p.update(func() { b.extra, b.owner, c.backend = false, c, b })
+	return b, nil
+}
+
+func (c *client) isAdmitted() bool {
+	c.pool.mu.Lock()
+	defer c.pool.mu.Unlock()
+	return c.group.admission(c.options, time.Now()) != nil
+}
+
+// takePlace reserves a place that is free, or that another group's idle backend gives up.
+func (c *client) takePlace() (reserved bool) {
+	p, g := c.pool, c.group
+	var given grant
+	p.update(func() {
+		if len(g.queue) > 0 || p.drain != 0 {
+			return
+		}
+		now := time.Now()
+		given, _, _ = p.choose(c, p.idleBackends(), now, now, true)
+		if given.reserved {
+			p.apply(g, given, now)
+		}
+	})
+	if given.reserved && given.backend != nil && !p.retire(given.backend) {
+		p.update(func() { p.reserve(g, -1) })
+		return false
+	}
+	return given.reserved
+}
