@@ -126,14 +126,19 @@ func newCatalog(definitions []definition) *catalog {
 			}
 		}
 	}
-	seen := map[int]bool{}
+	seen, followed := map[int]bool{}, map[string]bool{} // the latter says whether the name tainted then
 	for ; len(found) > 0; found = found[1:] {
 		d := definitions[found[0]]
 		for _, m := range settingName.FindAllStringSubmatch(d.arguments+" "+d.body, -1) {
 			names[strings.ToLower(strings.ReplaceAll(m[1], `"`, ""))] = true
 		}
-		taints := c.stateful[keyOf(d.name)]
-		for _, i := range users[keyOf(d.name)] {
+		name := keyOf(d.name)
+		taints := c.stateful[name]
+		if tainted, ok := followed[name]; ok && tainted == taints { // each tenant's schema may have that name
+			continue
+		}
+		followed[name] = taints
+		for _, i := range users[name] {
 			if key := keyOf(definitions[i].name); !seen[i] || taints && !c.stateful[key] {
 				c.stateful[key], seen[i], found = c.stateful[key] || taints, true, append(found, i)
 			}

@@ -58,3 +58,15 @@ func TestBaseline(t *testing.T) {
 		t.Error("an equal login needs settings")
 	}
 }
+
+// tenantSchemas returns the same two functions for each of n schemas.
+func tenantSchemas(n int) []definition {
+	return slices.Repeat([]definition{{name: "set_tenant", body: "SET app.tenant = 1"}, {name: "log_in", body: "SELECT set_tenant()"}}, n)
+}
+
+func TestCatalogGrowsWithItsDefinitions(t *testing.T) {
+	few, many := tenantSchemas(100), tenantSchemas(1000)
+	if ratio := testing.AllocsPerRun(1, func() { newCatalog(many) }) / testing.AllocsPerRun(1, func() { newCatalog(few) }); ratio > 12 {
+		t.Errorf("ten times the schemas took %.0f times the allocations", ratio)
+	}
+}

@@ -38,12 +38,13 @@ type ledger struct {
 	unsynced     bool   // extended-query messages have no Sync yet
 	syncs        int    // since the last Execute; Postgres ignores them during a COPY
 	copying      bool
-	failed       bool            // Postgres has sent an error, and skips everything until a Sync
-	skipping     bool            // that Sync has not been sent
-	changing     map[string]bool // the statements that owed may create or drop
-	droppingAll  bool            // a statement that is about to run drops them all
-	dropsAllOwed bool            // owed may have such a statement
-	dropping     *dropped        // by the DEALLOCATE that is about to run
+	failed       bool           // Postgres has sent an error, and skips everything until a Sync
+	skipping     bool           // that Sync has not been sent
+	changing     map[string]int // the statements that owed may create or drop: see undecided
+	batches      int            // counts the messages that are answered with ReadyForQuery
+	droppingAll  bool           // a statement that is about to run drops them all
+	dropsAllOwed bool           // owed may have such a statement
+	dropping     *dropped       // by the DEALLOCATE that is about to run
 
 	describing *debt // its ParameterDescription has arrived, and its columns have not
 	verifying  bool  // the client's message must wait for the columns of a statement that was prepared again
@@ -52,7 +53,7 @@ type ledger struct {
 
 	behind  []byte     // to be sent after the client's message
 	spooled *spool     // the text of the first Parse that is to be sent ahead of it
-	parsed  *statement // by the client's last Parse
+	parsed  *statement // by the client's message, if that is a Parse which is not skipped
 
 	// These describe the transaction.
 	ddl     bool // a command tag may be that of DDL
@@ -90,7 +91,8 @@ func (l *ledger) begin(prepared map[string]bool, code *catalog, pinned bool) {
 // request records a client's message, of which body may be only the start unless it is a Parse that is
 // not streamed. It returns what must be sent ahead of it.
 func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
-	if l.skipping && (kind == 'Q' || kind == 'F') {
+	l.parsed = nil
+	if l.isSkipped(kind) {
 		return nil
 	}
 	var unnamed *dropped
@@ -105,11 +107,11 @@ func (l *ledger) request(kind byte, body, whole []byte) (ahead []byte) {
 		l.dropsAllOwed = l.dropsAllOwed || l.droppingAll
 		l.dirty = l.dirty || kind == 'F'
 		l.owed = append(l.owed, debt{kind: 'Z', simple: true, dropped: l.dropping, dropsAll: l.droppingAll, unnamed: unnamed})
-		l.unsynced, l.syncs, l.dropping = false, 0, nil
+		l.unsynced, l.syncs, l.dropping, l.batches = false, 0, nil, l.batches+1
 		return ahead
 	case 'S':
 		l.owed, l.unsynced = append(l.owed, debt{kind: 'Z'}), false
-		l.syncs, l.skipping, l.dropping = l.syncs+1, false, nil
+		l.syncs, l.skipping, l.dropping, l.batches = l.syncs+1, false, nil, l.batches+1
 		return nil
 	case 'c', 'f':
 		l.copyEnded()

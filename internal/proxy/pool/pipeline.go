@@ -12,6 +12,9 @@ type dropped struct {
 	prepared, listed bool // its entry in ledger.prepared
 }
 
+// noBatch is a statement's value in ledger.changing until undecided has let a message about it pass.
+const noBatch = -1
+
 func isReady(d debt) bool { return d.kind == 'Z' }
 
 // statementOf returns the name in a message that is about a prepared statement.
@@ -39,13 +42,16 @@ func (l *ledger) undecided(kind byte, body []byte) bool {
 	if l.dropsAllOwed = l.dropsAllOwed && slices.ContainsFunc(l.owed, func(d debt) bool { return d.dropsAll }); l.dropsAllOwed && !l.skipping {
 		return true
 	}
-	if !l.changing[name] { // a long pipeline is not searched for each message
+	if passedIn, listed := l.changing[name]; !listed || passedIn == l.batches { // a long pipeline is not searched for each message
 		return false
 	}
 	synced := false
 	for _, d := range slices.Backward(l.owed) {
 		synced = synced || isReady(d)
 		if d.kind == '1' && d.name == name || d.dropped != nil && d.dropped.name == name || d.unnamed != nil && name == "" {
+			if !synced {
+				l.changing[name] = l.batches
+			}
 			return synced
 		}
 	}
@@ -64,9 +70,20 @@ func (l *ledger) drop(name string) *dropped {
 // change records that a debt is about to decide whether a statement exists.
 func (l *ledger) change(name string) {
 	if l.changing == nil {
-		l.changing = map[string]bool{}
+		l.changing = map[string]int{}
 	}
-	l.changing[name] = true
+	l.changing[name] = noBatch
+}
+
+// isSkipped reports whether Postgres ignores a client's message, and the ledger has nothing to take back for it.
+func (l *ledger) isSkipped(kind byte) bool {
+	switch kind {
+	case 'Q', 'F':
+		return l.skipping
+	case 'P', 'B', 'D', 'E', 'C':
+		return l.skipping && l.dropping == nil
+	}
+	return false
 }
 
 // undo takes back a message that has failed or was skipped. later are the debts of the following batches.

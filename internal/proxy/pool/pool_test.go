@@ -3,6 +3,7 @@ package pool
 import (
 	"bufio"
 	"bytes"
+	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -153,4 +154,35 @@ func FuzzClientInput(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestLedgerHoldsNothingOfASkippedBatch(t *testing.T) {
+	l := newLedger()
+	l.send(&pgproto3.Parse{Query: "bad"})
+	l.failure(nil)
+	for range 1000 {
+		l.send(&pgproto3.Parse{}, &pgproto3.Bind{}, &pgproto3.Execute{})
+	}
+	l.send(&pgproto3.Sync{})
+	if owed := len(l.owed); owed > 2 || !l.ready() {
+		t.Errorf("%d debts", owed)
+	}
+}
+
+// BenchmarkPipeline sends one batch to a server that does not answer, as when it waits for a lock.
+func BenchmarkPipeline(b *testing.B) {
+	for _, rows := range []int{2000, 20000} {
+		b.Run(fmt.Sprint("rows=", rows), func(b *testing.B) {
+			bind := &pgproto3.Bind{PreparedStatement: "a"}
+			body := encode(bind)[headerSize:]
+			for b.Loop() {
+				l := newLedger()
+				l.send(&pgproto3.Parse{Name: "a"})
+				for range rows {
+					l.undecided('B', body)
+					l.send(bind, &pgproto3.Execute{})
+				}
+			}
+		})
+	}
 }

@@ -124,8 +124,9 @@ func (l *ledger) queryEnded(h hints) {
 
 // parseEnded completes the statement of a streamed Parse, which is the last request.
 func (l *ledger) parseEnded(parse []byte, text *spool, h hints) {
-	s := l.parsed
-	s.parse, s.spool, s.hints, s.judgedBy = parse, text, h, l.catalog
+	if s := l.parsed; s != nil {
+		s.parse, s.spool, s.hints, s.judgedBy = parse, text, h, l.catalog
+	}
 }
 
 // needs reports whether the client has a spool's statement, or may have it after the answers that are owed.
