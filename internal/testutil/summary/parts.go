@@ -36,7 +36,7 @@ var parts = map[string]part{
 		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
 		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
 		{"the pool", in("e2e/proxy", `PooledSessionsKeepTheirDefaults PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect PooledPipelines
-			PoolKeepsSessionsApart DrainsKeepTheirPromise`)},
+			PoolKeepsSessionsApart DrainsKeepTheirPromise PoolStreamsLongMessages PoolReadsTheCatalogRarely FullPoolAdmitsTenantsTogether`)},
 		{"the proxy", in("e2e/proxy", "HealthBeforeAClientFails ReadPort Applications")},
 		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
 		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
