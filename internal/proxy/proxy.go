@@ -27,7 +27,7 @@ import (
 type Options struct {
 	Config    *config.Proxy               // validated
 	TLS       func() (*tls.Config, error) // verifies agents; called for each connection
-	StateFile string
+	StateFile string                      // its directory also holds the pool's long statements
 	HTTPToken string
 	Host      string
 	Version   string
