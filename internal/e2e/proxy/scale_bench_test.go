@@ -210,7 +210,7 @@ func BenchmarkPoolSwitchover(b *testing.B) {
 		binaries = append(binaries, [2]string{"other", other})
 	}
 	c.Primary().Exec("app", "CREATE TABLE t (); GRANT ALL ON t TO app")
-	for _, size := range []struct{ clients, tables int }{{1, 0}, {10, 0}, {1, 30000}} {
+	for _, size := range []struct{ clients, tables int }{{1, 0}, {1, 30000}} {
 		for _, binary := range binaries {
 			b.Run(fmt.Sprintf("clients=%d,tables=%d/%s", size.clients, size.tables, binary[0]), func(b *testing.B) {
 				createTables(c.Primary(), size.tables)
@@ -220,7 +220,7 @@ func BenchmarkPoolSwitchover(b *testing.B) {
 				defer p.Stop()
 				pooledPause, directPause := startWriters(b, appURL(p.Listen), size.clients), startWriters(b, direct, size.clients)
 				results := map[string][]float64{}
-				for range 3 {
+				for range 5 {
 					time.Sleep(10 * time.Second) // the pool's catalog expires, as it has before a real switchover
 					c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
 					pooledPause()

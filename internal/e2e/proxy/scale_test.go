@@ -112,9 +112,11 @@ func TestPoolReadsTheCatalogRarely(t *testing.T) {
 	c.Primary().Exec("app", "CREATE EXTENSION pg_stat_statements")
 	createRoles(n, 30)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "1")
-	searches := func(kind string) int {
-		calls, _ := strconv.Atoi(n.Exec("app", "SELECT sum(calls) FROM pg_stat_statements WHERE query ~ '^WITH builtin.*pg_attrdef WHERE "+kind+"'"))
-		return calls
+	n.Exec("app", `DO $$ BEGIN FOR i IN 1..100 LOOP
+		EXECUTE format('CREATE TABLE t%s (a text DEFAULT current_setting(''app.a%s''))', i, i); END LOOP; END $$`)
+	searched := func(column string) int {
+		sum, _ := strconv.Atoi(n.Exec("app", "SELECT sum("+column+") FROM pg_stat_statements WHERE query ~ '^WITH builtin.*pg_attrdef'"))
+		return sum
 	}
 	began := time.Now()
 	own, other := mustShare(t, p.Listen, "")
@@ -123,7 +125,7 @@ func TestPoolReadsTheCatalogRarely(t *testing.T) {
 		mustQuery(t, own, "CREATE TEMP TABLE scratch (id serial PRIMARY KEY)")
 		mustQuery(t, own, "DROP TABLE scratch")
 	}
-	if got, expiries := searches(""), int(time.Since(began)/(10*time.Second)); got > 1+expiries {
+	if got, expiries := searched("calls"), int(time.Since(began)/(10*time.Second)); got < 1 || got > 1+expiries {
 		t.Errorf("%d searches for 30 roles and 30 temporary tables", got)
 	}
 
@@ -132,13 +134,16 @@ func TestPoolReadsTheCatalogRarely(t *testing.T) {
 	mustQuery(t, slow, "BEGIN; CREATE TABLE t (a text DEFAULT set_config('app.tenant', '1', false))")
 	mustQuery(t, own, "CREATE FUNCTION first() RETURNS int LANGUAGE sql AS 'SELECT 1'")
 	mustQuery(t, other, "SELECT 1")
+	before := searched("rows")
+	mustQuery(t, own, "CREATE FUNCTION again() RETURNS int LANGUAGE sql AS 'SELECT 1'")
+	mustQuery(t, other, "SELECT 1")
+	if got := searched("rows") - before; got == 0 || got > 20 {
+		t.Errorf("a search returned %d rows, and no default had changed", got)
+	}
 	mustQuery(t, slow, "COMMIT")
 	mustQuery(t, own, "CREATE FUNCTION second() RETURNS int LANGUAGE sql AS 'SELECT 1'; INSERT INTO t DEFAULT VALUES")
 	mustQuery(t, other, "SELECT 1")
 	expect(t, own, "SHOW app.tenant", "1")
-	if full := searches("[$]"); full != 1 {
-		t.Errorf("%d searches of all tables", full)
-	}
 
 	mustQuery(t, own, "CREATE VIEW v AS SELECT set_config('app.plan', '2', false)")
 	mustQuery(t, other, "TABLE v")

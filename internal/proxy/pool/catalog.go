@@ -32,8 +32,8 @@ var sessionFunctions = append([]string{"current_setting", "set_config", "setseed
 var builtinSQL = `builtin AS (SELECT ':funcid (' || pg_catalog.string_agg(oid::pg_catalog.text, '|') || ') ' AS call FROM pg_catalog.pg_proc
 	WHERE proname = ANY ('{` + strings.Join(sessionFunctions, ",") + `}'))`
 
-// catalogSQL lists the definitions: functions, what uses a function or a view, and the rules and policies
-// that call one of the sessionFunctions. A body that cannot be read counts as dynamic SQL.
+// catalogSQL lists the definitions: functions, what uses a function or a view, and the rules that
+// call one of the sessionFunctions. A body that cannot be read counts as dynamic SQL.
 // Of the functions in C, only volatile ones and isn_weak change anything, and those of some common libraries do not.
 var catalogSQL = `WITH functions AS (SELECT p.oid AS id, proname, prosrc, probin, provolatile, prorettype, lanname IN ('c', 'internal') AS compiled, lanname IN ('sql', 'plpgsql') AS readable
 	FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_language l ON l.oid = prolang WHERE p.oid >= 16384),
@@ -54,21 +54,7 @@ SELECT ` + hexOf("name") + `, ` + hexOf("arguments") + `, ` + hexOf("body") + ` 
 		WHERE CASE WHEN classid = 'pg_catalog.pg_rewrite'::pg_catalog.regclass THEN r.oid IS NOT NULL
 			ELSE NOT u.compiled OR classid::pg_catalog.regclass::pg_catalog.text ~ 'pg_(proc|attrdef|trigger|event_trigger|policy|constraint|operator|cast)$' END
 	UNION SELECT name, '', pg_catalog.pg_get_ruledef(oid) FROM rules, builtin WHERE pg_catalog.concat(ev_action, ev_qual) ~ call
-	UNION SELECT '', '', pg_catalog.pg_get_expr(tree, polrelid) FROM builtin, pg_catalog.pg_policy, LATERAL (VALUES (polqual), (polwithcheck)) e (tree)
-		WHERE tree::pg_catalog.text ~ call
 ) d (name, arguments, body)`
-
-// expressionsSQL lists the defaults, constraints and trigger conditions that call one of the sessionFunctions.
-// There are some for each table, and they are slow to search, so it skips the rows that fail a condition.
-func expressionsSQL(condition string) string {
-	return `WITH ` + builtinSQL + ` SELECT ` + hexOf("body") + ` FROM (
-	SELECT pg_catalog.pg_get_triggerdef(oid) FROM pg_catalog.pg_trigger, builtin WHERE ` + condition + ` AND tgqual::pg_catalog.text ~ call
-	UNION SELECT pg_catalog.pg_get_expr(tree, relation) FROM builtin, (SELECT adbin, adrelid FROM pg_catalog.pg_attrdef WHERE ` + condition + `
-		UNION ALL SELECT conbin, conrelid FROM pg_catalog.pg_constraint WHERE ` + condition + `
-		UNION ALL SELECT typdefaultbin, 0 FROM pg_catalog.pg_type WHERE ` + condition + `) e (tree, relation)
-		WHERE tree::pg_catalog.text ~ call
-) d (body)`
-}
 
 var (
 	// updateSet matches the SET of an UPDATE, or a comment that could end like one.

@@ -70,3 +70,11 @@ func TestCatalogGrowsWithItsDefinitions(t *testing.T) {
 		t.Errorf("ten times the schemas took %.0f times the allocations", ratio)
 	}
 }
+
+func TestStoredExpressionsKeepUnchangedBuckets(t *testing.T) {
+	known := storedExpressions{"1:10": {{body: "a"}}, "2:20": {{body: "b"}}, "3:30": {{body: "dropped"}}}
+	got := known.updated([][]string{{"2:21", "63"}, {"1:10", ""}, {"2:21", ""}, {"4:40", ""}})
+	if want := (storedExpressions{"1:10": {{body: "a"}}, "2:21": {{body: "c"}}, "4:40": {}}); !maps.EqualFunc(got, want, slices.Equal) {
+		t.Errorf("%v", got)
+	}
+}

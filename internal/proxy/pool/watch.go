@@ -13,13 +13,9 @@ import (
 	"time"
 )
 
-const (
-	// catalogLife is how long a catalog is believed while the database's functions stay the same. A new
-	// view, default or policy can call a function too.
-	catalogLife = 10 * time.Second
-	// horizonLife is far less than transaction IDs need to wrap around.
-	horizonLife = time.Hour
-)
+// catalogLife is how long a catalog is believed while the database's functions stay the same. A new
+// view, default or policy can call a function too.
+const catalogLife = 10 * time.Second
 
 // catalogWatch keeps a group's catalog current.
 type catalogWatch struct {
@@ -116,29 +112,9 @@ type catalogCache struct {
 
 	mu        sync.Mutex // held for a read
 	functions string     // see checkSQL
-	horizon   horizon
+	stored    storedExpressions
 	digest    uint64 // of the definitions behind latest
 }
-
-// horizon is a transaction ID. No expression that was stored before it calls a built-in function that matters.
-type horizon struct {
-	xid      string
-	database string // see profile
-	outages  int    // another primary may use the ID again
-	at       time.Time
-}
-
-// condition returns SQL that leaves out the rows before the horizon, if that holds for b.
-func (h horizon) condition(b *backend) string {
-	sameHistory := h.database != "" && h.database == b.login.database && h.outages == b.outages
-	if h.xid == "" || !sameHistory || time.Since(h.at) > horizonLife {
-		return "true"
-	}
-	return "pg_catalog.age(xmin) <= (SELECT pg_catalog.age(" + constant(h.xid) + "::pg_catalog.xid))"
-}
-
-// horizonSQL returns the oldest transaction that a later statement may not see.
-const horizonSQL = `SELECT pg_catalog.txid_snapshot_xmin(pg_catalog.txid_current_snapshot()) % 4294967296`
 
 func (k *catalogCache) isStale() bool { return time.Since(time.Unix(0, k.loaded.Load())) > catalogLife }
 
@@ -178,22 +154,19 @@ func (k *catalogCache) get(b *backend, functions string) (*catalog, error) {
 
 // read sets search_path, so that one role's operators cannot change what the others are told.
 func (k *catalogCache) read(b *backend) (*catalog, error) {
-	const setUp = "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; SET LOCAL lock_timeout = 100; "
-	r := b.query(setUp+horizonSQL, setUp+catalogSQL, setUp+expressionsSQL(k.horizon.condition(b)))
-	oldest, code, expressions := r[0], r[1], r[2]
-	k.horizon = horizon{}
-	if err := cmp.Or(code.err, expressions.err); err != nil {
+	const setUp = "SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL lock_timeout = 100; SET LOCAL jit = off; SET LOCAL max_parallel_workers_per_gather = 0; "
+	r := b.query(setUp+catalogSQL, setUp+k.stored.sql())
+	code, stored := r[0], r[1]
+	if err := cmp.Or(code.err, stored.err); err != nil {
 		return nil, fmt.Errorf("read the catalog: %w", err)
 	}
-	if len(expressions.rows) == 0 {
-		k.horizon = horizon{oldest.value(""), b.login.database, b.outages, time.Now()}
-	}
+	k.stored = k.stored.updated(stored.rows)
 	var definitions []definition
 	for _, row := range code.rows {
 		definitions = append(definitions, definition{unhex(row[0]), unhex(row[1]), unhex(row[2])})
 	}
-	for _, row := range expressions.rows {
-		definitions = append(definitions, definition{body: unhex(row[0])})
+	for _, calls := range k.stored {
+		definitions = append(definitions, calls...)
 	}
 	digest := digestOf(definitions)
 	if old := k.latest.Load(); old != nil && digest == k.digest { // judging them takes longer than reading them
