@@ -3,6 +3,7 @@ package pool
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -183,4 +184,27 @@ func BenchmarkDispatch(b *testing.B) {
 			}
 		})
 	}
+}
+
+// A proxy that has just started knows no limits yet, and all of its clients arrive at once.
+func TestWaitingProbesFollowTheBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := New(Options{})
+		first, _ := p.acquireProbe(t.Context(), false)
+		shares := make(chan int64, 10)
+		for range cap(shares) {
+			go func() {
+				share, _ := p.acquireProbe(t.Context(), false)
+				shares <- share
+			}()
+		}
+		synctest.Wait()
+		p.update(func() { p.budget.usable, p.budget.pools = 97, 1 })
+		p.probing.Release(first)
+		p.probing.Release(<-shares) // it was already first in line
+		synctest.Wait()
+		if len(shares) != 9 {
+			t.Errorf("%d probes run at once", len(shares))
+		}
+	})
 }

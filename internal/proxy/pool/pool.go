@@ -60,6 +60,8 @@ type Pool struct {
 	probing   *semaphore.Weighted // see client.probe
 	preparing chan struct{}       // see client.await
 
+	probeLine chan struct{} // see acquireProbe
+
 	waited, resets, timeouts, refusals, failedLogins atomic.Int64
 
 	mu sync.Mutex
@@ -78,7 +80,7 @@ type Pool struct {
 // New returns a pool that needs Run, and holds its clients until SetLogins.
 func New(o Options) *Pool {
 	p := &Pool{o: o, secret: rand.Text(), hasLogins: make(chan struct{}), probing: semaphore.NewWeighted(allProbes), preparing: make(chan struct{}, 1),
-		clients: map[*client]struct{}{}, byKey: map[string]*client{}, groups: map[groupKey]*group{}, catalogs: map[string]*catalogCache{},
+		probeLine: make(chan struct{}, 1), clients: map[*client]struct{}{}, byKey: map[string]*client{}, groups: map[groupKey]*group{}, catalogs: map[string]*catalogCache{},
 		known: map[login]time.Time{}, standing: map[login]refusal{}}
 	p.budget.size = o.Size
 	p.redispatch = time.AfterFunc(math.MaxInt64, func() { p.update(func() {}) })

@@ -15,7 +15,7 @@ const allProbes = 1 << 10
 func (c *client) probe() (*backend, error) {
 	p := c.pool
 	p.mu.Lock()
-	turn, atOnce := c.group.probeTurn(c.options), p.budget.probes(p.places, time.Now())
+	turn := c.group.probeTurn(c.options)
 	p.mu.Unlock()
 	select {
 	case turn <- struct{}{}:
@@ -23,9 +23,9 @@ func (c *client) probe() (*backend, error) {
 	case <-c.ctx.Done():
 		return nil, context.Cause(c.ctx)
 	}
-	b, err := c.probeWith(allProbes / int64(atOnce))
-	if atOnce > 1 && hasCode(err, tooManyConnections) { // the other probes may have reached that limit
-		return c.probeWith(allProbes)
+	b, err := c.tryProbe(false)
+	if hasCode(err, tooManyConnections) { // the other probes may have reached that limit
+		return c.tryProbe(true)
 	}
 	return b, err
 }
@@ -38,13 +38,32 @@ func (g *group) probeTurn(options string) chan struct{} {
 	return g.probing[options]
 }
 
-// probeWith holds a share of Pool.probing for as long as the pool has a connection too many.
-func (c *client) probeWith(share int64) (*backend, error) {
+// acquireProbe returns the share of p.probing that it has taken. Only the first in line computes its share,
+// because the budget can change while the others wait.
+func (p *Pool) acquireProbe(ctx context.Context, alone bool) (share int64, err error) {
+	select {
+	case p.probeLine <- struct{}{}:
+		defer func() { <-p.probeLine }()
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+	share = allProbes
+	if !alone {
+		p.mu.Lock()
+		share /= int64(p.budget.probes(p.places, time.Now()))
+		p.mu.Unlock()
+	}
+	return share, p.probing.Acquire(ctx, share)
+}
+
+// tryProbe holds a share of Pool.probing for as long as the pool has a connection too many.
+func (c *client) tryProbe(alone bool) (*backend, error) {
 	p := c.pool
 	if c.isAdmitted() {
 		return nil, nil
 	}
-	if p.probing.Acquire(c.ctx, share) != nil {
+	share, err := p.acquireProbe(c.ctx, alone)
+	if err != nil {
 		return nil, context.Cause(c.ctx)
 	}
 	defer p.probing.Release(share)

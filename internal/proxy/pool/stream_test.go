@@ -119,3 +119,11 @@ func TestStatementWithoutItsSpoolIsRefusedElsewhere(t *testing.T) {
 		t.Errorf("on another backend: sent %q", ahead)
 	}
 }
+
+func BenchmarkScanner(b *testing.B) {
+	s, piece := &scanner{code: &catalog{}}, bytes.Repeat([]byte("(1234, 'some text', 5.6, true), "), bufferSize/32)
+	b.SetBytes(int64(len(piece)))
+	for b.Loop() {
+		_, _ = s.Write(piece)
+	}
+}
