@@ -29,8 +29,14 @@ type hints struct {
 // runsSQL are the built-in functions that run a query from a string.
 var runsSQL = []string{"query_to_xml", "query_to_xml_and_xmlschema", "ts_stat", "ts_rewrite"}
 
+// is takes keywords in lower case.
 func is(word []byte, keywords ...string) bool {
-	return slices.ContainsFunc(keywords, func(k string) bool { return len(k) == len(word) && bytes.EqualFold(word, []byte(k)) })
+	for _, k := range keywords {
+		if len(k) == len(word) && word[0]|0x20 == k[0] && bytes.EqualFold(word, []byte(k)) {
+			return true
+		}
+	}
+	return false
 }
 
 func inWord(c byte) bool {
