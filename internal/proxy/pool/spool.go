@@ -54,14 +54,18 @@ func (c *client) closeUnusedSpools() {
 // Write never fails, because the statement must reach Postgres all the same.
 func (s *spool) Write(text []byte) (int, error) {
 	s.note(text)
-	if s.err != nil {
-		return len(text), nil
-	}
-	s.size += int64(len(text))
-	if _, s.err = s.file.Write(text); s.err != nil {
-		s.close()
+	if s.err == nil {
+		s.save(text)
 	}
 	return len(text), nil
+}
+
+func (s *spool) save(text []byte) {
+	s.size += int64(len(text))
+	_, s.err = s.file.Write(text)
+	if s.err != nil {
+		s.close()
+	}
 }
 
 func (s *spool) close() { _ = s.file.Close() }
