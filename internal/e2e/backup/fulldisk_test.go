@@ -51,7 +51,7 @@ func newSmallDisks(t *testing.T, mode string, megabytes int) *smallDisks {
 	c.awaitBackupAfter("")
 	c.load = c.StartLoad()
 	c.must(c.app("CREATE TABLE public.events (id bigserial PRIMARY KEY, body text)"))
-	c.epoch = uint64(c.awaitReady().Epoch)
+	c.epoch = c.awaitReady().Epoch
 	return c
 }
 
@@ -157,7 +157,7 @@ func (c *smallDisks) breakArchive() (repair func()) {
 func (c *smallDisks) verify() {
 	c.t.Helper()
 	c.load.AwaitWrites()
-	if s := c.awaitReady(); uint64(s.Epoch) != c.epoch {
+	if s := c.awaitReady(); s.Epoch != c.epoch {
 		c.t.Errorf("the epoch went from %d to %d", c.epoch, s.Epoch)
 	}
 	c.load.Verify()

@@ -35,7 +35,7 @@ func (m Member) waiting(s *Status) string {
 		}
 		return "is unreachable"
 	case m.noSpace && m.State == StateStopped && m.Role != RolePrimary:
-		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free"
+		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free, or after `holdfast reinit` if the database has shrunk"
 	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
 	case m.CatchUp != nil && m.CatchUp.Blocked != "" && m.Copying == nil && !s.Electing: // each attempt to stream looks like streaming

@@ -174,7 +174,9 @@ func TestUnfinishedRecordFillsItsSegment(t *testing.T) {
 		t.Skip("a background process has flushed the rest")
 	}
 	p.Do("b", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 2, Fork: elected.End} })
-	p.All["c"].SetChain([]cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: elected.End}})
+	if err := p.All["c"].SetChain([]cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: elected.End}}); err != nil {
+		t.Fatal(err)
+	}
 	p.Follow("c", "b", 2)
 	p.CaughtUp("c", "b")
 }
