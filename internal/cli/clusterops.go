@@ -211,11 +211,14 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 			fmt.Fprintln(env.Stderr, "Warning: the recovery may go on without this command, or be final already. Keep the other members off, or they\n"+
 				"may accept writes that the recovered cluster lacks. With the agent running, run this command again to finish it.")
 		}
+		if err != nil {
+			return "", adminError(err)
+		}
 		state := "It is accepting writes without a standby"
 		if !s.Open {
 			state = "In mode required it rejects clients until it has standbys, or until `holdfast cluster set --mode preferred`"
 		}
-		return fmt.Sprintf("Recovered cluster %s on %s (timeline %d). %s.\nAdd members with `holdfast cluster join`, and give clients the new `holdfast dsn`.",
-			s.Cluster, s.Primary, s.Timeline, state), adminError(err)
+		return fmt.Sprintf("Recovered cluster %s on %s (timeline %d). %s.\nAdd members with `holdfast cluster join`, and give clients the new `holdfast dsn`.%s",
+			s.Cluster, s.Primary, s.Timeline, state, subscriptionGaps(ctx, c, s)), nil
 	})
 }

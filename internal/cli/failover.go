@@ -122,7 +122,7 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 		var s api.Status
 		err := f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 		if err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
-			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).\n", s.Primary, s.Epoch)
+			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).%s\n", s.Primary, s.Epoch, subscriptionGaps(ctx, admin.Client{Socket: socket}, s))
 			return err
 		}
 		if err == nil && !s.Open && admin.WALAdvanced(last, s) {
@@ -137,4 +137,13 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
+}
+
+// subscriptionGaps returns a line about the subscriptions of a primary that may have lost commits, or "".
+func subscriptionGaps(ctx context.Context, agent admin.Client, s api.Status) string {
+	r, _ := agent.OnMember(ctx, s.Primary, api.OpSubscriptions) // the notification mentions them in any case
+	if len(r.Subscriptions) == 0 {
+		return ""
+	}
+	return "\nWarning: these subscriptions go on without the changes that were lost: " + strings.Join(r.Subscriptions, ", ") + ". Copy their tables again."
 }

@@ -221,6 +221,8 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 	}
 	if end, missing := c.MissingEnd(); missing && o.Target == (Target{}) {
 		j.lose(MissingWAL, "timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
+	} else if fork := forkAfter(ctx, a, c); fork > c.WAL.End && o.Target == (Target{}) {
+		j.lose(MissingWAL, "timeline %d went on to LSN %s, where a later one began, but the archive has no WAL after LSN %s.", c.Timeline(), fork, c.WAL.End)
 	}
 	if why := j.backup.Suspect; why != "" {
 		j.lose(SuspectBackup, "backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)

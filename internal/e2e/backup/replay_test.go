@@ -324,3 +324,50 @@ func TestUnreplayedArchiveNeedsConsent(t *testing.T) {
 		c.awaitAlarm("commits-lost", true)
 	})
 }
+
+func TestForcedFailoverTellsWhatItLost(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	server := s3test.Start(t)
+	s3 := server.Hosted(t, s3test.Behaviour{})
+	c := newLonely(t, clustertest.Options{InitFlags: s3Flags(server, s3.Options("pg").Endpoint)})
+	old := c.Primary()
+	old.Exec(clustertest.AppUser, "CREATE SUBSCRIPTION feed CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false)")
+	c.awaitArchived()
+	c.rebooted.Start()
+	c.awaitTrue(c.rebooted, "SELECT EXISTS (TABLE pg_subscription)")
+	c.rebooted.Kill()
+	s3.Change(func(b *s3test.Behaviour) { b.Down = true })
+	c.fence()
+	c.commit(5)
+	c.kill(old)
+	s3.Change(func(b *s3test.Behaviour) { b.Down = false })
+	c.bootStandby(true)
+	c.wantText(c.rebooted.MustRun(forcedFailover...), "subscriptions go on without the changes that were lost: feed in app")
+	c.boot(old)
+	s := c.Await("the former primary to follow", func(s api.Status) bool { return slices.Contains(s.S, old.Name) })
+	if !s.Failovers[0].Forced || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Alarms["commits-in-doubt"] != "" }) {
+		t.Errorf("the status hides or denies the loss: %+v", s)
+	}
+}
+
+// Only the next timeline's history shows that the archive has lost the end of this one.
+func TestRestoreNoticesALaterFork(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newCluster(t, clustertest.Options{})
+	archive, copied := filepath.Join(c.Dir, "archive"), filepath.Join(c.Dir, "copy")
+	c.add("archive", "url: file://"+archive)
+	c.Bootstrap()
+	c.awaitBackupAfter("")
+	c.fillSegments(1)
+	c.Primary().Exec(clustertest.AppUser, "CREATE TABLE public.late ()")
+	c.failOver()
+	c.awaitArchived()
+	n := c.Primary()
+	for _, member := range c.Nodes {
+		member.Kill()
+	}
+	c.must(os.Rename(archive, copied))
+	c.must(os.RemoveAll(filepath.Join(copied, clustertest.Name, "holdfast", "tail")))
+	r := n.Run("restore", "--from", "file://"+copied+"/"+clustertest.Name, "--to", filepath.Join(c.Dir, "restored"))
+	c.wantText(r.String(), "exit code 4", "--accept-loss missing-wal")
+}

@@ -163,18 +163,23 @@ func TestReadPort(t *testing.T) {
 	}()
 	cursor := mustConnect(t, read, "")
 	mustQuery(t, cursor, "BEGIN; DECLARE rows CURSOR FOR SELECT generate_series(1, 9); FETCH rows")
+	held := mustConnect(t, read, "")
+	mustQuery(t, held, "DECLARE rows CURSOR WITH HOLD FOR SELECT generate_series(1, 100000); FETCH rows")
 	for i, next := range []*clustertest.Node{standbys[1], primary} {
+		mustQuery(t, held, "FETCH rows")
 		standbys[i].Exec("postgres", "SELECT pg_wal_replay_pause()")
 		primary.Exec("app", fmt.Sprintf("CREATE TABLE t%d AS SELECT generate_series(1, 100000)", i))
 		awaitValue(c, read, "", where, next.Host)
 	}
 	c.Eventually("the end of the session on the lagging standby", func() error {
+		mustQuery(t, held, "FETCH rows")
 		if _, err := query(session, "SELECT 1"); err == nil {
 			return errors.New("it is open")
 		}
 		return nil
 	})
 	expect(t, cursor, "FETCH rows", "2")
+	mustQuery(t, held, "FETCH rows")
 	standbys[0].Exec("postgres", "SELECT pg_wal_replay_resume()")
 	if err := <-reported; err != nil {
 		t.Errorf("the statement that ran while its standby lagged: %v", err)

@@ -90,6 +90,7 @@ const (
 	OpLogicalSlots   MemberOp = "logical-slots"
 	OpEndSessions    MemberOp = "end-sessions" // of Role
 	OpDrainForStop   MemberOp = "drain-for-stop"
+	OpSubscriptions  MemberOp = "subscriptions"
 	OpReleaseWAL     MemberOp = "release-wal"
 	OpAcknowledge    MemberOp = "acknowledge" // Alarm
 )
@@ -116,7 +117,8 @@ type MemberReply struct {
 	Ended     int      `json:"ended,omitempty"`      // by OpEndSessions
 	KnowsRole bool     `json:"knows_role,omitempty"` // found by OpEndSessions
 
-	Released int64 `json:"released,omitempty"` // bytes, by OpReleaseWAL
+	Subscriptions []string `json:"subscriptions,omitempty"` // found by OpSubscriptions
+	Released      int64    `json:"released,omitempty"`      // bytes, by OpReleaseWAL
 
 	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
 

@@ -64,6 +64,8 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
 	case api.OpAcknowledge:
 		r.Acknowledged, err = a.acknowledge(q.Alarm)
+	case api.OpSubscriptions:
+		r.Subscriptions, err = a.inst.Subscriptions(ctx)
 	case api.OpReleaseWAL:
 		r.Released, err = a.parts.Backups.ReleaseWAL(ctx)
 	case api.OpDrainForStop:

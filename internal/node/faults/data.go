@@ -13,6 +13,13 @@ import (
 
 // whereCommitsAre says which disks have the acknowledged commits.
 func whereCommitsAre(s api.Status) string {
+	if len(s.Failovers) > 0 && s.Failovers[0].Forced {
+		return "The forced failover of " + s.Failovers[0].At.UTC().Format("Jan 2 "+clock) + " may have lost acknowledged commits. Apart from those: " + whereKeptCommitsAre(s)
+	}
+	return whereKeptCommitsAre(s)
+}
+
+func whereKeptCommitsAre(s api.Status) string {
 	switch kind := dataAlarm(s); {
 	case kind != "":
 		return "Some data may be missing or damaged, as the alarm " + kind + " says."

@@ -296,13 +296,16 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 			text += ". On " + m.Node + ", " + m.Crash.Text
 		}
 	}
+	if p.Forced {
+		text += ". That failover was forced, and may have lost acknowledged commits"
+	}
 	if len(s.Unlogged) > 0 {
 		text += ". That emptied the unlogged tables, such as " + strings.Join(s.Unlogged, ", ")
 	}
 	f := newFault(alarm.PrimaryChanged, "", "", text)
 	f.Key, f.Event = fmt.Sprintf("%s/%d/%s", alarm.PrimaryChanged, p.Epoch, p.To), true
 	if p.Forced {
-		f.Meaning = "This failover was forced. Acknowledged commits that neither " + p.To + " nor the archive had are lost."
+		f.Meaning = "This failover was forced. Acknowledged commits that neither " + p.To + " nor the archive had are lost, also those of subscriptions."
 		f.Action = "If " + p.From + " returns, `holdfast status` shows where it has saved their WAL. See docs/cluster/disaster-recovery.md."
 	}
 	if p.Planned {

@@ -155,7 +155,12 @@ func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
 
 func TestForcedFailoverSaysThatCommitsAreLost(t *testing.T) {
 	f := primaryChange(oneNode(), api.Phases{From: "a", To: "b", Forced: true})
-	if !strings.Contains(f.Meaning, "was forced") || strings.Contains(f.Meaning, "was kept") {
-		t.Error(f.Meaning)
+	if !strings.Contains(f.Text, "was forced") || strings.Contains(f.Meaning, "was kept") { // only the text shows under another fault
+		t.Error(f.Text, f.Meaning)
+	}
+	s := oneNode()
+	s.Failovers = []api.Phases{{Forced: true}}
+	if text := whereCommitsAre(s); !strings.HasPrefix(text, "The forced failover") {
+		t.Error(text)
 	}
 }

@@ -18,6 +18,9 @@ func (w *Watcher) Unwitnessed(ctx context.Context, t cluster.Timeline) []string 
 	if v.ClusterState.GaveUp(v.Postgres.History, v.Postgres.End) {
 		return nil
 	}
+	if slices.ContainsFunc(v.ClusterState.Chain, func(b cluster.Branch) bool { return b.Forced && b.Timeline > t }) {
+		return nil // that loss is certain, and the failover's notification says so
+	}
 	own := w.ownMember(v)
 	for _, h := range w.proc.Roster.Current().Hosts { // a member that has seen this data directory on a later timeline
 		if slices.ContainsFunc(w.obs.LastHeartbeat(h.Name).Seen, func(s cluster.Sighting) bool { return s.Member == own && s.Timeline > t }) {

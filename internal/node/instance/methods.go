@@ -167,6 +167,9 @@ func (i *Instance) HasFreeConnection(ctx context.Context) (free bool, err error)
 func (i *Instance) LongTransactions(ctx context.Context) ([]string, error) {
 	return i.databases.LongTransactions(ctx)
 }
+func (i *Instance) Subscriptions(ctx context.Context) ([]string, error) {
+	return i.databases.Subscriptions(ctx)
+}
 func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, known bool, err error) {
 	return i.databases.EndSessions(ctx, role)
 }

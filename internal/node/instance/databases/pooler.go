@@ -58,16 +58,30 @@ func (db *Databases) HasFreeConnection(ctx context.Context) (free bool, err erro
 }
 
 // LongTransactions returns the client's host and port for up to 500 transactions that are older than 2 s.
+// A session that keeps fetching from a cursor WITH HOLD counts too.
 func (db *Databases) LongTransactions(ctx context.Context) (addresses []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
 	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
 		rows, _ := c.Query(ctx, `SELECT format(CASE family(client_addr) WHEN 6 THEN '[%s]:%s' ELSE '%s:%s' END, host(client_addr), client_port)
-			FROM pg_stat_activity WHERE client_addr IS NOT NULL AND xact_start < now() - interval '2 s' ORDER BY xact_start LIMIT 500`)
+			FROM pg_stat_activity WHERE client_addr IS NOT NULL AND (xact_start < now() - interval '2 s' OR query ~* '^\s*FETCH\s' AND state_change > now() - interval '10 s')
+			ORDER BY xact_start LIMIT 500`)
 		addresses, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
 	return addresses, err
+}
+
+// Subscriptions names the subscriptions of all databases.
+func (db *Databases) Subscriptions(ctx context.Context) (names []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	err = db.sessions.WithNew(ctx, func(c *pgx.Conn) error {
+		rows, _ := c.Query(ctx, "SELECT format('%I in %I', subname, datname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid ORDER BY 1")
+		names, err = pgx.CollectRows(rows, pgx.RowTo[string])
+		return err
+	})
+	return names, err
 }
 
 // EndSessions terminates a role's sessions over TCP, and waits until they are gone. known reports whether the role exists.

@@ -24,9 +24,6 @@ func (rb *Rebuilder) reportAbandoned(ctx context.Context, rep wal.Report, chain 
 	if !diverged || common == 0 {
 		return
 	}
-	if slices.ContainsFunc(chain[common:], func(b cluster.Branch) bool { return b.Forced }) {
-		return // that loss is certain, and the failover's notification says so
-	}
 	if restarted := images.Unwitnessed(ctx, rep.History[len(rep.History)-1].Timeline); len(restarted) > 0 && rb.hasClientCommit(rep, wal.LSN(fork.LSN)) {
 		images.InDoubt(restarted, fork.LSN, rep.End, rb.walFiles.SavedDir())
 	}
