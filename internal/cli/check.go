@@ -63,6 +63,9 @@ databases and none could be checked, and otherwise with 0.`,
 			if err != nil {
 				return err
 			}
+			if err := inventory.CheckSize(); err != nil {
+				return err
+			}
 			return printAudit(env, kubeaudit.Check(inventory, time.Now()), asJSON)
 		},
 	}

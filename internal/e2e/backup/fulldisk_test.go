@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -259,7 +261,42 @@ func TestReleaseWAL(t *testing.T) {
 	t.Log(c.Standbys()[0].MustRun("disk", "release-wal", "--yes"))
 	c.verify()
 	repair()
-	c.awaitBackupAfter(before)
+	c.wantNoWarning(c.awaitBackupAfter(before), "was found damaged")
+}
+
+func (c *smallDisks) wantNoWarning(s api.Status, text string) {
+	if slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, text) }) {
+		c.t.Errorf("status warns: %q", s.Warnings)
+	}
+}
+
+// The pool must not take the setting behind the refusal for a client's own.
+func TestPooledSessionsFollowTheRefusal(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newSmallDisks(t, "required", 460)
+	host, port, _ := net.SplitHostPort(c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "1").Listen)
+	var sessions []*pgx.Conn
+	for range 3 {
+		conn, err := pgx.Connect(t.Context(), c.Primary().AppDSN()+" host="+host+" port="+port)
+		c.must(err)
+		defer func() { _ = conn.Close(context.Background()) }()
+		sessions = append(sessions, conn)
+	}
+	for _, megabytes := range []int{260, 900, 260, 900} {
+		c.enlarge(megabytes)
+		want := megabytes == 260
+		c.Eventually("the direct client's answer", func() error {
+			if err := c.app(fmt.Sprintf(insertEvents, 1)); isRefusal(err) != want {
+				return fmt.Errorf("got %w", err)
+			}
+			return nil
+		})
+		for _, conn := range slices.Concat(sessions, sessions) {
+			if _, err := conn.Exec(t.Context(), fmt.Sprintf(insertEvents, 1)); isRefusal(err) != want {
+				t.Fatalf("with %d MB, a pooled session got %v", megabytes, err)
+			}
+		}
+	}
 }
 
 // No trigger stops these statements.

@@ -80,7 +80,7 @@ func (t *term) audit(ctx context.Context, a *archive.Archive, shipper *ship.Ship
 	if ctx.Err() != nil || err != nil && shipper.Status().Err != nil { // archive-failing covers that
 		return errors.Join(err, ctx.Err())
 	}
-	if before := t.lastVerdict(); err == nil && began.After(before.began) {
+	if before := t.lastVerdict(); err == nil && began.After(before.began) && !t.isOwnGap(found.Problem) {
 		t.noteLoss(auditLoss(before, found))
 	}
 	t.mu.Lock()

@@ -59,6 +59,12 @@ func (t *term) noteLoss(text string, repaired bool) {
 	}
 }
 
+// isOwnGap reports whether a problem is the WAL that this term has released. archive-gap tells of that.
+func (t *term) isOwnGap(problem error) bool {
+	damage, ok := errors.AsType[*archive.DamageError](problem)
+	return ok && t.releasedAt.Load() != nil && slices.ContainsFunc(t.shipping().Gaps, func(g archive.Gap) bool { return g.Key == damage.Key })
+}
+
 // keptReports bounds Shared.Reports.
 const keptReports = 8
 

@@ -58,8 +58,8 @@ var parts = map[string]part{
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
-		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent")},
-		{"full disks", in("e2e/backup", `FullDisks ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles
+		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
+		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles
 			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow`)},
 		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt

@@ -128,3 +128,23 @@ func isLimit(err error) bool {
 	_, ok := errors.AsType[limitError](err)
 	return ok
 }
+
+// maxInNamespace limits the objects that are compared with each other.
+const maxInNamespace = 5000
+
+// CheckSize refuses an inventory whose Check would take minutes.
+func (inv *Inventory) CheckSize() error {
+	counts := map[string]int{}
+	for _, c := range inv.clusters.items {
+		counts[c.Metadata.Namespace]++
+	}
+	for _, w := range inv.workloads.items {
+		counts[w.Metadata.Namespace]++
+	}
+	for namespace, n := range counts {
+		if n > maxInNamespace {
+			return fmt.Errorf("the namespace %q has more than the limit of %d workloads and CloudNativePG clusters; check a part of its files at a time", namespace, maxInNamespace)
+		}
+	}
+	return nil
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -22,10 +23,11 @@ const (
 	lockNotAvailable = "55P03"
 )
 
-// functionSQL lets through what a DELETE sets off, such as a cascade or an audit trigger.
-const functionSQL = `CREATE FUNCTION pg_catalog.holdfast_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$
+// functionSQL lets through what a DELETE sets off, such as a cascade or an audit trigger. It splits the
+// setting's name, because the pool takes a name in a function for session state, and carries its value along.
+var functionSQL = `CREATE FUNCTION pg_catalog.holdfast_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-	IF pg_catalog.current_setting('` + pgconf.RefuseSetting + `', true) = 'on' AND pg_catalog.pg_trigger_depth() = 1 THEN
+	IF pg_catalog.current_setting('` + strings.Replace(pgconf.RefuseSetting, ".", "' || '.", 1) + `', true) = 'on' AND pg_catalog.pg_trigger_depth() = 1 THEN
 		RAISE disk_full USING MESSAGE = pg_catalog.format('cannot write to %I: the database''s disk is nearly full', TG_TABLE_NAME),
 			DETAIL = 'SELECT, DELETE, TRUNCATE and DROP still work. Writes resume once there is space.',
 			HINT = 'Run "holdfast status" on a database host. It names what takes the space, and how to free it.';
