@@ -41,7 +41,7 @@ func TestCommandsFollowAMajorUpgrade(t *testing.T) {
 	check(t, s.store.SetSuccessor(t.Context(), "shop-pg18"))
 	s.restoreFails(1, "lacks the commits since the major upgrade")
 	newBackup := p.backup(p)
-	beforeD := p.sql("SELECT pg_create_restore_point('reused')", "SELECT clock_timestamp()")
+	beforeD := p.sql("SELECT pg_create_restore_point('reused')", "SELECT pg_sleep(0.001)", "SELECT clock_timestamp()") // a backup's end is rounded up
 	p.write("d")
 	p.shipped()
 	p.stopShipping()

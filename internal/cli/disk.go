@@ -28,7 +28,7 @@ func newDiskCmd(env Env) *cobra.Command {
 		Args:    knownCommand,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newDiskShrinkCmd(env), newDiskReleaseCmd(env))
+	cmd.AddCommand(newDiskShrinkCmd(env), withStatusJSON(env, newDiskReleaseCmd))
 	return cmd
 }
 
@@ -126,6 +126,7 @@ func releaseWAL(ctx context.Context, env Env, f *finder, yes bool) error {
 	if err := confirm(env, yes, "This gives up the WAL that is not archived. No later time can be restored until the archive has a new base backup."); err != nil {
 		return err
 	}
+	var released []string
 	var failed error
 	for _, m := range dataMembers(s) {
 		var r api.MemberReply
@@ -135,8 +136,11 @@ func releaseWAL(ctx context.Context, env Env, f *finder, yes bool) error {
 		if r.Error != "" {
 			failed = errors.Join(failed, fmt.Errorf("%s: %s", m.Node, r.Error))
 		} else {
-			fmt.Fprintf(env.Stdout, "%s released %s of WAL.\n", m.Node, units.Bytes(r.Released))
+			released = append(released, units.Bytes(r.Released)+" on "+m.Node)
 		}
+	}
+	if len(released) > 0 {
+		fmt.Fprintf(env.Stdout, "Released unarchived WAL: %s.\n", strings.Join(released, ", "))
 	}
 	return infraError(failed)
 }

@@ -112,7 +112,8 @@ func (k *Keeper) Run(ctx context.Context) {
 	}
 	for every := time.Duration(1); pulse.Sleep(ctx, every); {
 		data, ok := k.measure(&s)
-		if every = idleInterval; !ok {
+		every = idleInterval
+		if !ok {
 			continue
 		}
 		if s.view.Level != cluster.SpaceAmple || s.disk.Free < s.disk.Low()+nearSpace {

@@ -121,7 +121,8 @@ func (s *shrinker) packToast(ctx context.Context, t table) error {
 			if _, err := s.conn.Exec(ctx, update, x.rows); err != nil {
 				return fmt.Errorf("move large values: %w", err)
 			}
-			if unvacuumed += x.bytes; unvacuumed >= (size-used)/vacuums {
+			unvacuumed += x.bytes
+			if unvacuumed >= (size-used)/vacuums {
 				if err := s.vacuum(ctx, t.Toast); err != nil {
 					return err
 				}
