@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -51,7 +52,10 @@ Run it on the primary, as root or as Postgres's user. You can interrupt it and r
 				return err
 			}
 			shown := newProgress(env.Stderr)
+			stop := shown.keepAlive(10 * time.Second)
+			shown.Live("connecting")
 			results, err := shrink.Table(cmd.Context(), socket, args[0], args[1], shown.Live)
+			stop()
 			shown.done()
 			if errors.Is(err, shrink.ErrUnsuitable) {
 				return err

@@ -1,5 +1,7 @@
 package cluster
 
+import "slices"
+
 // Space says how much room a member has for its data and WAL. Agents before 1.1 always report SpaceAmple.
 type Space uint8
 
@@ -70,6 +72,18 @@ func (m *machine) successorHasSpace() bool {
 		}
 	}
 	return candidate && (m.cluster.Mode != Required || usable > m.cluster.K)
+}
+
+// everyDiskIsFull reports whether the primary and each synchronous standby say so. A primary that
+// crashes then is restarted in place, because a promotion needs more space than that.
+func (m *machine) everyDiskIsFull() bool {
+	hasSpace := func(x Member) bool {
+		if x.Node == m.cfg.Self {
+			return !m.pg.DiskFull
+		}
+		return !m.fresh(x.Node) || !m.peer(x.Node).hb.DiskFull
+	}
+	return !hasSpace(m.cluster.Primary) && !slices.ContainsFunc(m.cluster.S, hasSpace)
 }
 
 // standsAside reports whether this standby must stay down because its disk has no space at all.

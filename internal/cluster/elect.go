@@ -135,7 +135,7 @@ func (m *machine) suspicious() bool {
 		case m.deadAt == 0:
 			m.deadAt = max(m.now, 1)
 		}
-		return m.now-m.deadAt > t.Grace
+		return m.now-m.deadAt > t.Grace && !m.everyDiskIsFull()
 	}
 	p := m.peer(m.cluster.Primary.Node)
 	if p == nil {
@@ -152,6 +152,9 @@ func (m *machine) suspicious() bool {
 	}
 	if p.hb.Member != m.cluster.Primary {
 		return p.hb.Member.Incarnation != 0 || p.hb.Version >= m.cluster.Version
+	}
+	if m.everyDiskIsFull() {
+		return false
 	}
 	// Who was just named may have to start its Postgres first.
 	return p.sickAt != 0 && m.now-max(p.sickAt, m.elect.named) > t.Grace || p.startAt != 0 && m.now-p.startAt > t.Grace && m.successor()

@@ -46,6 +46,8 @@ type Heartbeat struct {
 
 	Pages Pages `json:"Pages,omitzero"`
 	Space Space `json:"Space,omitempty"`
+	// DiskFull: see Postgres.
+	DiskFull bool `json:"DiskFull,omitempty"`
 
 	Unpolled   bool `json:"Unpolled,omitempty"` // its agent has just started, and has yet to hear from Postgres
 	Overloaded bool `json:"Overloaded,omitempty"`

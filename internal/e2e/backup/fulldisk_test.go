@@ -378,3 +378,36 @@ func TestStandbysWithAPartOfALongRecordFollow(t *testing.T) {
 	old.Start()
 	c.AwaitHealthy()
 }
+
+// Another program takes every byte that comes free, on every member.
+func TestDisksThatStayFull(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newSmallDisks(t, "required", 500)
+	ctx, stop := context.WithTimeout(t.Context(), 20*time.Second)
+	defer stop()
+	var hogs sync.WaitGroup
+	for _, n := range c.Nodes {
+		f, err := os.Create(filepath.Join(c.disk(n), "log"))
+		c.must(err)
+		hogs.Go(func() {
+			for piece := make([]byte, 1<<20); wait.Sleep(ctx, 15*time.Millisecond); {
+				_, _ = f.Write(piece)
+			}
+			_, _ = f.Close(), os.Remove(f.Name())
+		})
+	}
+	var reads, failed int
+	for ; wait.Sleep(ctx, 200*time.Millisecond); reads++ {
+		if c.app("SELECT count(*) FROM public.ledger") != nil {
+			failed++
+		}
+	}
+	t.Logf("%d of %d reads failed", failed, reads)
+	hogs.Wait()
+	c.load.AwaitWrites()
+	c.awaitReady()
+	c.load.Verify()
+	if s := c.awaitReady(); s.Epoch > c.epoch+1 { // one may follow when the first disk has space again
+		t.Errorf("the epoch went from %d to %d", c.epoch, s.Epoch)
+	}
+}

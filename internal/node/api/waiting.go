@@ -34,8 +34,8 @@ func (m Member) waiting(s *Status) string {
 			return "is unreachable; it stays synchronous while its Postgres acknowledges commits"
 		}
 		return "is unreachable"
-	case m.noSpace && m.State == StateStopped && m.Role != RolePrimary:
-		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free, or after `holdfast reinit` if the database has shrunk"
+	case m.noSpace && m.State == StateStopped && m.Role != RolePrimary && m.Copying == nil:
+		return "has a full disk and stays stopped, so that clients try the other hosts; it starts once 16 MB are free, or after `holdfast reinit` if the database has shrunk" + m.lastFailure()
 	case m.Role != RoleStandby && m.Role != RoleReader || !m.Answers || m.InS && m.Follows != "":
 		return ""
 	case m.CatchUp != nil && m.CatchUp.Blocked != "" && m.Copying == nil && !s.Electing: // each attempt to stream looks like streaming

@@ -59,7 +59,7 @@ var parts = map[string]part{
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
-		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles
+		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
 			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow`)},
 		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt

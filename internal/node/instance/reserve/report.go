@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/alarm"
@@ -98,7 +99,11 @@ func describeSlots(slots []cluster.Slot, least int64) (text string) {
 
 // describeOtherFiles says so if a tenth of the disk holds something else than the data directory and the WAL.
 func (r *reporter) describeOtherFiles(s state) string {
-	other := s.disk.Size - s.disk.Free
+	var st unix.Statfs_t
+	if unix.Statfs(s.path, &st) != nil {
+		return ""
+	}
+	other := int64(st.Blocks-st.Bfree) * st.Bsize // without the blocks that are kept for root
 	if s.path == r.DataDir {
 		other -= diskspace.TreeSize(r.DataDir+"/") + ballastSize
 	}

@@ -17,6 +17,8 @@ const (
 	// refusingInterval is between checkpoints while writes are refused. A standby removes WAL only
 	// after it has replayed one, and needs two to get past its slots.
 	refusingInterval = 3 * time.Second
+	// checkpointSpace is for the small files of a checkpoint. Postgres crashes if it cannot write them.
+	checkpointSpace = 1 << 20
 )
 
 // trimmer removes the WAL that nobody needs, by checkpoints.
@@ -33,8 +35,8 @@ func (t *trimmer) round(ctx context.Context, s state) time.Duration {
 		return trimInterval
 	}
 	seen, _ := t.observed.Last()
-	periodic := s.refuses() && time.Since(t.checkpointAt) > refusingInterval
-	if !periodic && t.removable(seen) < s.walDisk.Reserve()/4 {
+	periodic := s.refuses() && time.Since(t.checkpointAt) > refusingInterval && !s.disk.Exhausted()
+	if s.disk.Free < checkpointSpace || !periodic && t.removable(seen) < s.walDisk.Reserve()/4 {
 		return trimInterval
 	}
 	t.checkpointAt = time.Now()
