@@ -52,7 +52,7 @@ Run it on the primary, as root or as Postgres's user. You can interrupt it and r
 				return err
 			}
 			shown := newProgress(env.Stderr)
-			stop := shown.keepAlive(10 * time.Second)
+			stop := shown.keepAlive(15 * time.Second)
 			shown.Live("connecting")
 			results, err := shrink.Table(cmd.Context(), socket, args[0], args[1], shown.Live)
 			stop()
