@@ -33,7 +33,7 @@ func Stat(path string) (free, size int64, err error) {
 	if err := unix.Statfs(path, &st); err != nil {
 		return 0, 0, fmt.Errorf("get free disk space of %s: %w", path, err)
 	}
-	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize, nil
+	return int64(st.Bavail) * blockSize(st), int64(st.Blocks) * blockSize(st), nil
 }
 
 // FreeFor is Free for a path that may not exist yet.
@@ -86,9 +86,9 @@ func WorstShortage(dataDir string) (worst Shortage) {
 
 // shortageOf judges one file system. A tablespace may be small on purpose.
 func shortageOf(st unix.Statfs_t, tablespace bool) Shortage {
-	free, reserve := int64(st.Bavail)*st.Bsize, int64(MinFree)
+	free, reserve := int64(st.Bavail)*blockSize(st), int64(MinFree)
 	if tablespace {
-		reserve = min(reserve, int64(st.Blocks)*st.Bsize/10)
+		reserve = min(reserve, int64(st.Blocks)*blockSize(st)/10)
 	}
 	inodeReserve := min(minFreeInodes, st.Files/10) // 0 where inodes are allocated dynamically
 	full, none := free < reserve/8, !tablespace && (free < 1<<20 || inodeReserve > 0 && st.Ffree < 2)
@@ -121,3 +121,5 @@ func IsNearlyFull(dir string) bool {
 	free, err := Free(dir)
 	return err == nil && free < MinFree
 }
+
+func blockSize(st unix.Statfs_t) int64 { return int64(st.Bsize) } //nolint:unconvert // Bsize is narrower on darwin
