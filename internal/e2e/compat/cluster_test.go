@@ -165,7 +165,11 @@ func switchover(c *clustertest.Cluster, to *clustertest.Node) {
 		if c.AwaitHealthy().Primary == to.Name {
 			return nil
 		}
-		return fmt.Errorf("%s", to.Run("switchover", to.Name))
+		r := to.Run("switchover", to.Name)
+		if strings.Contains(r.Stderr, "it is unknown whether there are any") { // an old agent cannot list its unlogged tables
+			r = to.Run("switchover", to.Name, "--yes")
+		}
+		return fmt.Errorf("%s", r)
 	})
 }
 
