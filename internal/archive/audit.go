@@ -147,7 +147,8 @@ func (u *Auditor) run(ctx context.Context, archived, stored xlog.LSN, thorough b
 
 func (u *Auditor) checkHistories(ctx context.Context, all bool) error {
 	own := u.History.Timeline()
-	if u.older++; u.older < 2 || u.older >= own {
+	u.older++
+	if u.older < 2 || u.older >= own {
 		u.older = 2
 	}
 	for t := own; t > 1; t-- {
@@ -180,7 +181,8 @@ func (u *Auditor) newestBackup(ctx context.Context) (Backup, error) {
 	if err != nil {
 		return b, err
 	}
-	if u.backup = b.linked(ancestors); u.backup.Damage != nil {
+	u.backup = b.linked(ancestors)
+	if u.backup.Damage != nil {
 		return u.backup, u.backup.Damage
 	}
 	return u.backup, nil
@@ -214,7 +216,8 @@ func (u *Auditor) checkRuns(ctx context.Context, w *Stream, from, archived, stor
 		if err := u.checkSegments(ctx, part, max(from, r.first.Start), archived, min(stored, r.last.End), func(s xlog.Segment) bool { return s.Timeline == r.first.Timeline }); err != nil {
 			return err
 		}
-		if u.soundRuns[r] = u.found.Problem == nil; u.soundRuns[r] {
+		u.soundRuns[r] = u.found.Problem == nil
+		if u.soundRuns[r] {
 			for _, e := range entries {
 				delete(u.sound, e.key)
 			}

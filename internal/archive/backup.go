@@ -132,7 +132,8 @@ func (a *Archive) BeginBackup(ctx context.Context, now time.Time, parent string)
 		second := now.UTC().Format(idFormat)
 		id := second
 		if parent != "" {
-			if id += incrementalSuffix; id <= parent { // the parent's host had a fast clock
+			id += incrementalSuffix
+			if id <= parent { // the parent's host had a fast clock
 				now, _ = time.Parse(idFormat, strings.TrimSuffix(parent, incrementalSuffix))
 				continue
 			}

@@ -176,7 +176,8 @@ func (b *Backup) loadAnnotations(ctx context.Context, a *Archive, has func(key s
 		if err != nil {
 			return err
 		}
-		if b.Pin = Pin(bytes.TrimSpace(text)); b.Pin != PinStandalone {
+		b.Pin = Pin(bytes.TrimSpace(text))
+		if b.Pin != PinStandalone {
 			b.Pin = PinFull
 		}
 	}

@@ -153,7 +153,8 @@ func measureIncrement(b *testing.B, s *site, name string, c contender, sums map[
 		sums[name+"-"+unit] += value
 	}
 	after := stored()
-	if sums[name+"-stored-MB"] += after - before; after == before {
+	sums[name+"-stored-MB"] += after - before
+	if after == before {
 		b.Fatalf("%s stored no increment", name)
 	}
 }

@@ -21,13 +21,15 @@ func TestListingDuringAPruneShowsNoLoss(t *testing.T) {
 			faulty.SetHook(func(buckettest.Op, string) error {
 				mu.Lock()
 				defer mu.Unlock()
-				if requests++; requests == at {
+				requests++
+				if requests == at {
 					return pruner.Prune(t.Context(), plan)
 				}
 				return nil
 			})
 			c, err := load(&reader)
-			if must(t, err); len(c.Gaps()) > 0 || c.NeedsBackup() {
+			must(t, err)
+			if len(c.Gaps()) > 0 || c.NeedsBackup() {
 				t.Errorf("%s, request %d: gaps %v in %d backups", name, at, c.Gaps(), len(c.Backups))
 			}
 			for _, b := range c.Backups {
@@ -44,7 +46,8 @@ func TestInterruptedPruneHidesNoDamage(t *testing.T) {
 	must(t, a.notePruned(t.Context(), plan.Delete))
 	must(t, a.Bucket.Delete(t.Context(), baseDir+plan.Delete[0]+infoName))
 	c, err := a.Load(t.Context(), 0)
-	if must(t, err); len(c.Backups) != 3 || c.Backups[0].Damage == nil {
+	must(t, err)
+	if len(c.Backups) != 3 || c.Backups[0].Damage == nil {
 		t.Errorf("listed %+v", c.Backups)
 	}
 }

@@ -105,7 +105,8 @@ func (b Backup) linked(others []Backup) Backup {
 		} else if ancestor = others[i]; ancestor.Damage == nil && ancestor.link() != l {
 			ancestor.Damage = Corrupt(ancestor.infoKey(), fmt.Errorf("it is not the backup that %s builds on", b.ID))
 		}
-		if b.ancestors = append(b.ancestors, ancestor); b.Damage == nil {
+		b.ancestors = append(b.ancestors, ancestor)
+		if b.Damage == nil {
 			b.Damage = ancestor.Damage
 		}
 		v := ancestor.Verification

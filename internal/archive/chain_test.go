@@ -26,7 +26,8 @@ import (
 func (p *server) increment(primary *server, parent archive.Backup) archive.Backup {
 	p.t.Helper()
 	b, err := p.tryBackup(basebackup.Options{SwitchWAL: primary.SwitchWAL, Incremental: true, Secret: []byte("a")})
-	if check(p.t, err); b.Parent != parent.ID {
+	check(p.t, err)
+	if b.Parent != parent.ID {
 		p.t.Fatalf("backup %s builds on %q, want %s: %s", b.ID, b.Parent, parent.ID, b.FullBecause)
 	}
 	return b
@@ -37,7 +38,8 @@ func (p *server) fullInstead(why string, o basebackup.Options) archive.Backup {
 	p.t.Helper()
 	o.Incremental = true
 	b, err := p.tryBackup(o)
-	if check(p.t, err); b.Incremental() || !strings.Contains(b.FullBecause, why) {
+	check(p.t, err)
+	if b.Incremental() || !strings.Contains(b.FullBecause, why) {
 		p.t.Errorf("backup %s is full because %q, want %q", b.ID, b.FullBecause, why)
 	}
 	return b
@@ -119,7 +121,8 @@ func (c chain) testLostObjects(t *testing.T, s *site) {
 	for _, key := range c.needed() {
 		intact := buckettest.Get(t, s.faults, key)
 		for _, damaged := range [][]byte{intact[:len(intact)/2], nil} {
-			if buckettest.Put(t, s.faults, key, damaged); damaged == nil {
+			buckettest.Put(t, s.faults, key, damaged)
+			if damaged == nil {
 				check(t, s.faults.Delete(t.Context(), key))
 			}
 			catalog := s.catalog()

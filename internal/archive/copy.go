@@ -51,7 +51,8 @@ func (c *copier) copy(ctx context.Context) (CopyResult, error) {
 			}
 			return c.result, err
 		}
-		if c.listings.src.ResetBackups(); attempt > 1 {
+		c.listings.src.ResetBackups()
+		if attempt > 1 {
 			c.listings.src.Reset()
 		}
 	}

@@ -73,7 +73,8 @@ func TestDamagedWALDoesNotSpread(t *testing.T) {
 					data []byte
 				}{{c.src, sound}, {c.dst, damaged}, {c.src, damaged}} {
 					buckettest.Put(t, step.in.Bucket, key, step.data)
-					if c.run(t); !bytes.Equal(buckettest.Get(t, c.dst.Bucket, key), sound) {
+					c.run(t)
+					if !bytes.Equal(buckettest.Get(t, c.dst.Bucket, key), sound) {
 						t.Errorf("the copy is damaged after step %d", i)
 					}
 				}

@@ -20,11 +20,13 @@ func (s *site) delta(dir, ledger, rows string, flags ...string) restore.DeltaRes
 	var result restore.Result
 	check(s.t, json.Unmarshal([]byte(s.holdfast(0, `"delta"`, append([]string{"restore", "--delta", "--json", "--to", dir}, flags...)...)), &result))
 	r := s.start(dir)
-	if equal(s.t, "ledger", r.ledger(), ledger); rows != "" {
+	equal(s.t, "ledger", r.ledger(), ledger)
+	if rows != "" {
 		equal(s.t, "rows", r.sql(chainRows), rows)
 	}
 	equal(s.t, "leftovers", r.sql("SELECT concat(to_regclass('later'), (SELECT string_agg(f, ' ') FROM pg_ls_dir('.') f WHERE f ~ '^(holdfast-|stray)'))"), "")
-	if r.sql("CREATE EXTENSION amcheck"); r.sql("SELECT current_setting('server_version_num')::int >= 140000") == "t" {
+	r.sql("CREATE EXTENSION amcheck")
+	if r.sql("SELECT current_setting('server_version_num')::int >= 140000") == "t" {
 		s.run("pg_amcheck", "--heapallindexed", r.DSN())
 	}
 	r.diverge()
@@ -101,7 +103,8 @@ func (c chain) interruptDelta(t *testing.T, s *site, dir string) {
 			default:
 			}
 		}})
-		if cancel(); err == nil || !strings.Contains(err.Error(), "run the restore again with --delta") {
+		cancel()
+		if err == nil || !strings.Contains(err.Error(), "run the restore again with --delta") {
 			t.Fatalf("cancelled while %s: %v", phase, err)
 		}
 		s.wantUnusable(dir)

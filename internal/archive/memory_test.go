@@ -129,7 +129,8 @@ func (b *memoryBucket) Delete(_ context.Context, keys ...string) error {
 	defer b.mu.Unlock()
 	for _, key := range keys {
 		delete(b.objects, key)
-		if b.deletions++; b.deleted != nil {
+		b.deletions++
+		if b.deleted != nil {
 			b.deleted[key] = true
 		}
 	}

@@ -187,7 +187,8 @@ func (a *Archive) compressStream(key string, w io.Writer, jobs int, write func(i
 		}
 		return z.Write(p)
 	}))
-	if err = cmp.Or(err, z.Close(), encrypted.Close()); failed.Load() != nil {
+	err = cmp.Or(err, z.Close(), encrypted.Close())
+	if failed.Load() != nil {
 		return *failed.Load()
 	}
 	return err

@@ -13,7 +13,8 @@ func TestTimeLeft(t *testing.T) {
 		phase             string
 		done, total, left int64
 	}{{"copying", 100, 1000, 0}, {"copying", 200, 1000, 80}, {"waiting", 0, 0, 0}, {"copying", 400, 1000, 60}, {"replaying", 10, 50, 0}, {"replaying", 30, 50, 10}} {
-		if f.Report(c.phase, c.done, c.total); got.SecondsLeft != c.left {
+		f.Report(c.phase, c.done, c.total)
+		if got.SecondsLeft != c.left {
 			t.Errorf("%+v: got %d s", c, got.SecondsLeft)
 		}
 		now = now.Add(10 * time.Second)

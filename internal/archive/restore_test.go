@@ -221,7 +221,8 @@ func (st story) testDamage(t *testing.T, s *site) {
 				continue
 			}
 			name := key
-			if buckettest.Put(t, s.faults, key, damaged); damaged == nil {
+			buckettest.Put(t, s.faults, key, damaged)
+			if damaged == nil {
 				check(t, s.faults.Delete(t.Context(), key))
 				name = key[:min(len(key), 73)] // a tail's time is lost with it
 			}
@@ -232,7 +233,8 @@ func (st story) testDamage(t *testing.T, s *site) {
 				continue
 			}
 			if !strings.Contains(key, ".history") {
-				if s.restoreFails(3, name); i == 1 {
+				s.restoreFails(3, name)
+				if i == 1 {
 					s.restoreFails(3, "add --to-lsn")
 				}
 				continue
@@ -321,7 +323,8 @@ func TestRestoreReadsFoldedWAL(t *testing.T) {
 	p.backup(p)
 	var target time.Time
 	for i := range 90 {
-		if p.write("a"); i == 19 {
+		p.write("a")
+		if i == 19 {
 			target = time.Now()
 		}
 		p.sql("SELECT pg_switch_wal()")

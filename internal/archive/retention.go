@@ -227,7 +227,8 @@ func (c *Catalog) oldestRetained(r Retention, now time.Time) int {
 		if !c.counts(b) {
 			continue
 		}
-		if count++; count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
+		count++
+		if count >= r.Backups && (r.Window <= 0 || !b.EndTime.After(now.Add(-r.Window))) {
 			return i
 		}
 	}

@@ -67,19 +67,22 @@ func routineCosts(t *testing.T, days, perDay int) map[string]cost {
 		for name, run := range map[string]func(){
 			"restore": func() {
 				c, err := a.LoadFrom(ctx, Start{})
-				if must(t, err); c.NeedsBackup() || c.WAL.End != end() {
+				must(t, err)
+				if c.NeedsBackup() || c.WAL.End != end() {
 					t.Fatalf("the WAL ends at %s", c.WAL.End)
 				}
 			},
 			"survey": func() {
 				x, err := a.ListEnd(ctx, testIdentity)
-				if must(t, err); x.Tip().End != end() {
+				must(t, err)
+				if x.Tip().End != end() {
 					t.Fatal(x.Tip())
 				}
 			},
 			"schedule": func() {
 				c, err := tracker.Load(ctx, a)
-				if must(t, err); len(c.Backups) != days || len(c.Ranges()) != 1 || c.Ranges()[0].ToLSN != end() {
+				must(t, err)
+				if len(c.Backups) != days || len(c.Ranges()) != 1 || c.Ranges()[0].ToLSN != end() {
 					t.Fatal(c.Ranges())
 				}
 			},
@@ -90,7 +93,8 @@ func routineCosts(t *testing.T, days, perDay int) map[string]cost {
 			"copy": func() {
 				costs["copy's destination"] = copied.measure(func() {
 					r, err := mirror.Update(ctx, dst, a, Contained)
-					if must(t, err); r.Objects != 6 {
+					must(t, err)
+					if r.Objects != 6 {
 						t.Fatalf("%+v", r)
 					}
 				})
@@ -160,7 +164,8 @@ func TestMemoryStaysFlat(t *testing.T) {
 	}
 	before, peak, listings := heap(), int64(0), 0
 	store.onList = func() {
-		if listings++; listings%(5*days) == 0 {
+		listings++
+		if listings%(5*days) == 0 {
 			peak = max(peak, heap()-before)
 		}
 	}
@@ -171,7 +176,8 @@ func TestMemoryStaysFlat(t *testing.T) {
 	if want := (days - 1) * 10_000; plan.Segments != want || store.deletions < 2*want {
 		t.Errorf("pruned %d segments with %d deletions", plan.Segments, store.deletions)
 	}
-	if t.Logf("%d segments took %d kB", store.end, peak>>10); peak > 5<<20 {
+	t.Logf("%d segments took %d kB", store.end, peak>>10)
+	if peak > 5<<20 {
 		t.Error("that is over 5 MB")
 	}
 }

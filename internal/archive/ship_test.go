@@ -199,7 +199,8 @@ func TestDeposedPrimaryAnswers(t *testing.T) {
 
 			cold := func(context.Context) archive.Standing { return archive.Standing{Cold: true} }
 			p.startShipping(ship.Config{CheckInterval: often, Standing: cold, PredecessorUntil: time.Now().Add(5 * time.Second)})
-			if answerAfter(earlier.ID); fences {
+			answerAfter(earlier.ID)
+			if fences {
 				old.stopShipping()
 			}
 			eventually(t, "the shipper decides", func() bool { st := p.shipper.Status(); return st.Admitted || st.Diverged != nil })
@@ -321,7 +322,8 @@ func TestRandomFailovers(t *testing.T) {
 		s.faults.SetHook(nil)
 		equal(t, "gaps", len(s.catalog().Gaps()), 0)
 		next.promote()
-		if p = next.startShipping(ship.Config{}); round%10 == 9 {
+		p = next.startShipping(ship.Config{})
+		if round%10 == 9 {
 			p.backup(p)
 		}
 	}

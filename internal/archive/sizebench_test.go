@@ -114,7 +114,8 @@ func measureRepair(b *testing.B, c *clustertest.Cluster, statements []string) {
 	n := c.StartJoin(c.AddNode("b").Name)
 	installed := func(former string) float64 {
 		for slices.Contains([]string{former, ""}, n.Incarnation()) {
-			if time.Sleep(20 * time.Millisecond); time.Since(began) > time.Hour {
+			time.Sleep(20 * time.Millisecond)
+			if time.Since(began) > time.Hour {
 				b.Fatal("the rebuild has not ended")
 			}
 		}
@@ -135,7 +136,8 @@ func measureRepair(b *testing.B, c *clustertest.Cluster, statements []string) {
 	b.ReportMetric(n.PeakMemory(), "standby-MB")
 	b.ReportMetric(primary.PeakMemory(), "source-MB")
 	log, err := os.ReadFile(n.LogFile())
-	if check(b, err); !strings.Contains(string(log), "repaired the data directory") {
+	check(b, err)
+	if !strings.Contains(string(log), "repaired the data directory") {
 		b.Errorf("the standby was not repaired:\n%s", log)
 	}
 }

@@ -22,7 +22,8 @@ func (b *Backup) loadSuspect(ctx context.Context, a *Archive, has func(key strin
 		return nil
 	}
 	text, err := a.readDocument(ctx, File{Key: key})
-	if b.Suspect = strings.TrimSpace(string(text)); b.Suspect == "" {
+	b.Suspect = strings.TrimSpace(string(text))
+	if b.Suspect == "" {
 		b.Suspect = "its member had a damaged page"
 	}
 	if IsDamage(err) {

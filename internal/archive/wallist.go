@@ -58,7 +58,8 @@ func (x *Index) refresh(ctx context.Context) (*Index, error) {
 	if err := x.addOlder(ctx, part, x.sweep, end); err != nil {
 		return nil, err
 	}
-	if x.sweep = end; end == x.recent {
+	x.sweep = end
+	if end == x.recent {
 		x.sweep = x.from
 	}
 	if err := x.listRecent(ctx); err != nil {

@@ -92,7 +92,8 @@ func (w *Stream) Reach(from xlog.LSN) (end xlog.LSN, until time.Time) {
 	for s := w.Segment(from); ; s = w.Segment(s.End) {
 		s = w.skipRun(s)
 		end, t := w.inherited(s, w.entry(s)).stored(s)
-		if until = later(until, t); end < s.End || end >= w.End {
+		until = later(until, t)
+		if end < s.End || end >= w.End {
 			return max(from, min(end, w.End)), until
 		}
 	}

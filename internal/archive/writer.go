@@ -103,7 +103,8 @@ func (a *Archive) ReadQuestion(ctx context.Context) (Question, error) {
 
 // Answer shows that the caller writes to the archive.
 func (a *Archive) Answer(ctx context.Context, q Question) (Question, error) {
-	if q.Answered = true; q.ID == "" {
+	q.Answered = true
+	if q.ID == "" {
 		q.ID = rand.Text()
 	}
 	return q, putJSON(ctx, a, writerKey, q)

@@ -7,15 +7,11 @@ import (
 	"go/token"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 )
-
-// oldIfHeaders has one line for each header that is older than the rule. It may only shrink.
-const oldIfHeaders = "testdata/if-headers.txt"
 
 // hidesEffect reports whether the header of an if does more than obtain what it tests. It may
 // declare variables, and it may assign the results of one call if it tests a variable among them.
@@ -68,23 +64,8 @@ func TestIfHeadersOnlyTest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	list, err := os.ReadFile(oldIfHeaders)
-	if err != nil {
-		t.Fatal(err)
-	}
-	old := map[string]int{}
-	for line := range strings.Lines(string(list)) {
-		old[strings.TrimSuffix(line, "\n")]++
-	}
 	for _, effect := range slices.Sorted(maps.Keys(found)) {
-		if len(found[effect]) > old[effect] {
-			t.Errorf("%s: an if header hides `%s`: give that a line of its own", strings.Join(found[effect], ", "), effect)
-		}
-	}
-	for effect, n := range old {
-		if len(found[effect]) < n {
-			t.Errorf("`%s` is gone from an if header: delete its line in internal/archtest/%s", effect, oldIfHeaders)
-		}
+		t.Errorf("%s: an if header hides `%s`: give that a line of its own", strings.Join(found[effect], ", "), effect)
 	}
 }
 

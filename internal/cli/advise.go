@@ -99,7 +99,8 @@ func (o *adviseFlags) needs() (advise.Needs, error) {
 		return n, fmt.Errorf("unknown engine %q; use postgres or sqlite", o.engine)
 	}
 	for i, name := range n.Without {
-		if n.Without[i] = strings.ToLower(strings.TrimSpace(name)); !slices.Contains(advise.Excludable(), n.Without[i]) {
+		n.Without[i] = strings.ToLower(strings.TrimSpace(name))
+		if !slices.Contains(advise.Excludable(), n.Without[i]) {
 			return n, fmt.Errorf("--without %q: use one of %s", name, strings.Join(advise.Excludable(), ", "))
 		}
 	}

@@ -79,7 +79,8 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 			}
 			show, done := archiveProgress(env)
 			out, err := backup.Create(ctx, send, show)
-			if done(); err != nil {
+			done()
+			if err != nil {
 				return infraError(err)
 			}
 			if b := out.Backup; incremental && !b.Incremental() {
@@ -156,7 +157,8 @@ func archiveSummary(a backup.Status, now time.Time) string {
 	case a.Backups == 0:
 		text += "\nBackups: none known yet"
 	default:
-		if text += "\nBackups: "; a.Error != "" || a.Failure != "" || a.Unrestorable != "" {
+		text += "\nBackups: "
+		if a.Error != "" || a.Failure != "" || a.Unrestorable != "" {
 			text += "NOT CONFIRMED; last seen "
 		}
 		text += fmt.Sprintf("%d, newest %s", a.Backups, ago(a.LastBackup))
@@ -166,7 +168,8 @@ func archiveSummary(a backup.Status, now time.Time) string {
 		text += ", last verified " + ago(a.LastVerified)
 	}
 	if j := a.Job; j != nil {
-		if text += fmt.Sprintf("; %s running on %s, %s", j.Op, j.Node, j.Phase); j.Total > 0 {
+		text += fmt.Sprintf("; %s running on %s, %s", j.Op, j.Node, j.Phase)
+		if j.Total > 0 {
 			text += " " + percentDone(j.Progress)
 		}
 	}

@@ -43,7 +43,8 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			o.Progress, done = archiveProgress(env)
 			v, err := restore.Verify(cmd.Context(), a, o)
 			from.tell(cmd.Context(), a, backup.OpRefresh)
-			if done(); errors.Is(err, restore.ErrNotRecorded) {
+			done()
+			if errors.Is(err, restore.ErrNotRecorded) {
 				fmt.Fprintln(env.Stderr, "warning:", err)
 			} else if err != nil {
 				return archiveError(err)

@@ -75,7 +75,8 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			var done func()
 			o.Progress, done = archiveProgress(f.env)
 			b, err := f.store().Create(cmd.Context(), a, args[0], int(port), o)
-			if done(); err != nil {
+			done()
+			if err != nil {
 				return archiveError(err)
 			}
 			if err := printResult(f.env, f.asJSON, b, printBranch); err != nil {

@@ -47,7 +47,8 @@ func (f *initArchiveFlags) register(cmd *cobra.Command) {
 // setArchiveURL refuses an empty value, as from an unset shell variable.
 func setArchiveURL(into *string) func(string) error {
 	return func(text string) error {
-		if *into = text; text == "" {
+		*into = text
+		if text == "" {
 			return errors.New("use s3://bucket/prefix or file:///path")
 		} else if strings.HasPrefix(text, "/") {
 			*into = (&url.URL{Scheme: "file", Path: text}).String()

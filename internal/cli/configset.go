@@ -190,7 +190,8 @@ func memberSettingsNotes(members []api.MemberReply) string {
 	var notes settingsNotes
 	var errs []string
 	for _, m := range members {
-		if notes.add(m.Node, m.SettingsStatus); m.Error != "" {
+		notes.add(m.Node, m.SettingsStatus)
+		if m.Error != "" {
 			errs = append(errs, m.Node+": "+m.Error)
 		}
 	}

@@ -66,7 +66,8 @@ func newNodeBackupCmd(env Env) *cobra.Command {
 // The agent's configuration, if known, counts rather than the file, which may have been edited.
 func stopOptions(ctx context.Context, env Env, file string, inForce *config.Node) (process.Options, error) {
 	c, err := loadNode(env, file)
-	if c = cmp.Or(inForce, c); err != nil {
+	c = cmp.Or(inForce, c)
+	if err != nil {
 		if inForce == nil {
 			return process.Options{}, err
 		}

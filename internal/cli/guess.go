@@ -129,7 +129,8 @@ func editDistance(a, b string) int {
 	for i := range d {
 		d[i] = make([]int, len(b)+1)
 		for j := range d[i] {
-			if d[i][j] = max(i, j); i == 0 || j == 0 {
+			d[i][j] = max(i, j)
+			if i == 0 || j == 0 {
 				continue
 			}
 			replace := d[i-1][j-1]

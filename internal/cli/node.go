@@ -130,7 +130,8 @@ func nodeOptions(ctx context.Context, env Env, c *config.Node) (process.Options,
 		o.OSUser = c.Postgres.User
 	}
 	if refused := node.CheckHost(ctx, o); len(refused) > 0 {
-		if err = c.At(refused[0].Key, refused[0].Err); refused[0].Key == "members" { // the port
+		err = c.At(refused[0].Key, refused[0].Err)
+		if refused[0].Key == "members" { // the port
 			err = cmp.Or(maintenance.CheckNoPostgres(ctx, c), err)
 		}
 		return o, withCode(exitRefused, err)

@@ -29,7 +29,8 @@ func newNodePodCmd(env Env) *cobra.Command {
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.Config = env.Getenv("HOLDFAST_CONFIG"); o.Config == "" || !o.IP.IsValid() {
+			o.Config = env.Getenv("HOLDFAST_CONFIG")
+			if o.Config == "" || !o.IP.IsValid() {
 				return errors.New("only the Helm chart runs this command; see docs/kubernetes.md")
 			}
 			if os.Getpid() == 1 {

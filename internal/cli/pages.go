@@ -201,7 +201,8 @@ func (c *pagesClient) await(ctx context.Context, awaited map[string]int) (s api.
 		if len(working) == 0 {
 			return s, failed
 		}
-		if line.Live(fmt.Sprintf("checked %s of %s", units.Bytes(done), units.Bytes(total))); !wait.Sleep(ctx, 250*time.Millisecond) {
+		line.Live(fmt.Sprintf("checked %s of %s", units.Bytes(done), units.Bytes(total)))
+		if !wait.Sleep(ctx, 250*time.Millisecond) {
 			return s, ctx.Err()
 		}
 	}

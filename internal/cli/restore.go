@@ -69,7 +69,8 @@ func (f *recoveryFlags) register(cmd *cobra.Command, env Env) {
 // waitFlag sets limit as archive.ProgressFunc.WaitOutOutages expects it.
 func waitFlag(cmd *cobra.Command, limit *time.Duration) {
 	cmd.Flags().Func("wait", "`duration` to wait for a bucket that is down or throttling; 0 fails at once (default 5min)", func(text string) (err error) {
-		if *limit = -1; text != "0" {
+		*limit = -1
+		if text != "0" {
 			*limit, err = config.ParseDuration(text)
 			*limit = cmp.Or(*limit, -1)
 		}
@@ -177,7 +178,8 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			var done func()
 			o.Progress, done = archiveProgress(env)
 			restored, err := restore.Run(cmd.Context(), a, o)
-			if done(); err != nil {
+			done()
+			if err != nil {
 				return archiveError(err)
 			}
 			if err := printResult(env, asJSON, restored, func(w io.Writer, r restore.Result) { printRestored(w, r, env.Root) }); err != nil {

@@ -98,7 +98,8 @@ func (f *sqliteFlags) serviceOptions(env Env, path, location string) (o sqlite.O
 		if err != nil {
 			return o, fmt.Errorf("--token-file: %w", err)
 		}
-		if f.Token = strings.TrimSpace(string(token)); f.Token == "" {
+		f.Token = strings.TrimSpace(string(token))
+		if f.Token == "" {
 			return o, fmt.Errorf("%s is empty: write a token to it, for example with `openssl rand -hex 32`", f.tokenFile)
 		}
 	}

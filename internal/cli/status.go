@@ -185,7 +185,8 @@ func failoverLine(s api.Status) (text string) {
 	case s.Single() && s.FailoverReason != "":
 		text = "Failover: none, with a single node\n"
 	case s.Known && s.FailoverReason != "":
-		if text = "Failover: NOT READY, " + s.FailoverReason + "\n"; t != nil && t.ReplaySeconds >= 1 {
+		text = "Failover: NOT READY, " + s.FailoverReason + "\n"
+		if t != nil && t.ReplaySeconds >= 1 {
 			text += "Expected failover time: " + t.String() + "\n"
 		}
 	}
@@ -247,7 +248,8 @@ func statusAlarms(s api.Status) (lines []string) {
 		for _, f := range append([]notify.Fault{incident.Fault}, incident.Symptoms...) {
 			// `cluster stop` tells people to keep the disks while an archive alarm shows.
 			explained := f.Planned != "" && f.Kind != faults.ArchiveFailing
-			if covered[f.Key] = true; !explained && f.Except == "" {
+			covered[f.Key] = true
+			if !explained && f.Except == "" {
 				parts, hasAlarm = append(parts, line(f.Node, f.Kind, f.Text)), hasAlarm || alarm.OfMember(f.Kind)
 			}
 		}

@@ -77,7 +77,8 @@ func (u upgradeCmd) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if u.primary = s.Primary; u.abort {
+	u.primary = s.Primary
+	if u.abort {
 		return u.rollBack(ctx)
 	}
 	if last := s.Upgrade; !u.check && last != nil && last.Bin == u.bin && last.Phase != cluster.UpgradeRolledBack {
@@ -171,7 +172,8 @@ func printUpgradeCheck(w io.Writer, r api.UpgradeReply) {
 	for _, m := range r.Members {
 		names = append(names, m.Node)
 		for _, p := range m.Problems {
-			if where[p] = append(where[p], m.Node); !slices.Contains(problems, p) {
+			where[p] = append(where[p], m.Node)
+			if !slices.Contains(problems, p) {
 				problems = append(problems, p)
 			}
 		}

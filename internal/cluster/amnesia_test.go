@@ -24,7 +24,8 @@ func TestAmnesiacAlarmEnds(t *testing.T) {
 		m := &machine{State: State{amnesiacs: []Member{b}, now: c.after, cluster: ClusterState{Nodes: c.nodes, S: c.s},
 			peers: []peer{{id: "b", heard: true, heardAt: c.after, hb: Heartbeat{Member: Member{Node: "b", Incarnation: c.incarnation}}}}}}
 		m.alarm(AlarmAmnesiac, true, "b")
-		if m.endAmnesia(); (m.alarms == 0) != c.ends {
+		m.endAmnesia()
+		if (m.alarms == 0) != c.ends {
 			t.Errorf("%s: alarms are %b", c.name, m.alarms)
 		}
 	}

@@ -21,7 +21,8 @@ func (m *machine) countElections() {
 	case e.named == 0:
 		e.named, e.primary = m.cluster.Named, m.cluster.Primary
 	case e.named != m.cluster.Named:
-		if e.repeats++; e.primary != m.cluster.Primary {
+		e.repeats++
+		if e.primary != m.cluster.Primary {
 			e.repeats = 0
 		}
 		e.count, e.named, e.at, e.primary = e.count+1, m.cluster.Named, m.now, m.cluster.Primary

@@ -11,7 +11,8 @@ func TestUnreadDirectoryIsNotRebuilt(t *testing.T) {
 			peers:   []peer{{id: "a", heard: true, hb: Heartbeat{Member: primary}}},
 			pg:      Postgres{Exists: true, Incarnation: 2, AtLeast: unread}}}
 		m.cfg.Timing.Suspect = 1
-		if m.followStep(); (m.destroyR == rebuildClone) == unread {
+		m.followStep()
+		if (m.destroyR == rebuildClone) == unread {
 			t.Errorf("unread %v: the rebuild is %d", unread, m.destroyR)
 		}
 	}
@@ -24,7 +25,8 @@ func TestFormerPrimaryFollowsOnlyOnceItsWALIsRead(t *testing.T) {
 		m := &machine{State: State{cfg: Config{Self: "b"}, known: true, pgKnown: true, disk: Disk{Incarnation: 2},
 			cluster: ClusterState{Epoch: 2, Named: 2, Primary: Member{Node: "a", Incarnation: 1}, Nodes: []Node{{ID: "a"}, {ID: "b"}}, Chain: chain},
 			pg:      Postgres{Exists: true, Headroom: true, Primary: true, Incarnation: 2, History: chain[:1], End: 80, Replayable: 80, AtLeast: unread}}}
-		if m.followStep(); (m.op.kind == opFollow) == unread {
+		m.followStep()
+		if (m.op.kind == opFollow) == unread {
 			t.Errorf("unread %v: the operation is %d", unread, m.op.kind)
 		}
 	}

@@ -20,7 +20,8 @@ func TestFinishedStartOutdatesTheProbe(t *testing.T) {
 			probeOK: true, refuses: RefusesStarting, refusesAt: 15 * time.Second,
 		}}
 		m.done(Done{ID: 7, OK: true})
-		if m.allowClients(); m.suspicious() {
+		m.allowClients()
+		if m.suspicious() {
 			t.Errorf("after operation %d, a primary that has started is replaced", kind)
 		}
 		m.refuses, m.refusesAt, m.now = RefusesStarting, m.now, m.now+2*time.Second

@@ -38,7 +38,8 @@ func (m *machine) opDone(kind opKind, e Done) {
 	case opStart, opPromote:
 		m.leadStarted(kind, e)
 	case opCommitRecovery:
-		if m.disk.Recovering = !e.OK; e.OK && m.lead.phase == leadUp {
+		m.disk.Recovering = !e.OK
+		if e.OK && m.lead.phase == leadUp {
 			m.lead.phase = leadSettle // which lifts the block on commits
 		}
 	case opShutdown:

@@ -101,7 +101,8 @@ func (m *machine) probeLate(e ProbeLate) {
 	}
 	postmasterHangs := !e.Accepting && late > max(allowed, t.Stall-t.Grace)
 	loginHangs := e.LoggingIn && (postmasterHangs || !starved && late > t.overloadLimit()/2)
-	if m.probed(m.now-o.progressAt <= allowed && !loginHangs); !m.probeOK && m.overloaded() {
+	m.probed(m.now-o.progressAt <= allowed && !loginHangs)
+	if !m.probeOK && m.overloaded() {
 		o.hungAt = max(m.now, 1)
 	}
 	o.diskHangs = !m.probeOK && !e.DiskWorks

@@ -95,7 +95,8 @@ func TestSilentStreamIsEnded(t *testing.T) {
 		m.pg = Postgres{Running: true, Primary: true, End: 9000, Senders: []Sender{{Member: b, Named: true, Streaming: true, Flush: 10, Received: 5000}}}
 		m.linksSeen()
 		for m.pg.Senders[0].Received = 10; len(m.out) == 0 && m.now < never; m.linksSeen() {
-			if m.now += every; c.agent != nil {
+			m.now += every
+			if c.agent != nil {
 				m.heartbeat("b", *c.agent)
 			}
 			if c.busy {

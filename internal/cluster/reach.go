@@ -155,7 +155,8 @@ func (m *machine) linkedToMajority(x, absent NodeID) bool {
 		if n.Voter == 0 {
 			continue
 		}
-		if voters++; n.ID != absent && m.linked(x, n.ID) {
+		voters++
+		if n.ID != absent && m.linked(x, n.ID) {
 			reached++
 		}
 	}

@@ -16,7 +16,8 @@ func TestReplacedVoterCountsOnceRaftHasIt(t *testing.T) {
 				p := m.peer(n.ID)
 				p.heard, p.hb = true, Heartbeat{Voter: n.Voter, VoterIndex: 7}
 			}
-			if m.leader = leader == "a"; m.leader {
+			m.leader = leader == "a"
+			if m.leader {
 				m.voters(x.inRaft)
 			} else {
 				m.peer(leader).hb.RaftVoters = x.inRaft
@@ -52,7 +53,8 @@ func TestFaultAtNextStartIsNotUrgent(t *testing.T) {
 	} {
 		m := readyPrimary()
 		m.pg.CannotStart = "typo"
-		if c.add(m); m.FailoverObstacle() == "" || (m.UrgentObstacle() != "") != c.urgent {
+		c.add(m)
+		if m.FailoverObstacle() == "" || (m.UrgentObstacle() != "") != c.urgent {
 			t.Errorf("%s: the obstacle is %q, and the urgent one %q", name, m.FailoverObstacle(), m.UrgentObstacle())
 		}
 	}
@@ -63,7 +65,8 @@ func TestSwappedDirectoryPreventsAFailover(t *testing.T) {
 		b := &machine{State: New(Config{Self: "b"})}
 		b.pg, b.disk.Incarnation = Postgres{Exists: true, Running: true, Incarnation: 2, Upstream: "a"}, made
 		m := readyPrimary()
-		if m.peer("b").hb.Problem = b.ownHeartbeat().Problem; (m.UrgentObstacle() == "") != ready {
+		m.peer("b").hb.Problem = b.ownHeartbeat().Problem
+		if (m.UrgentObstacle() == "") != ready {
 			t.Errorf("the agent made %d, and the obstacle is %q", made, m.UrgentObstacle())
 		}
 	}

@@ -31,27 +31,32 @@ func TestOutrunByALook(t *testing.T) {
 		seen:    []Sighting{{Member{"b", 2}, 1, 120}},
 	}}
 	for range 3 {
-		if m.bringUp(); m.lead.broken != 0 || m.lead.phase != leadUp {
+		m.bringUp()
+		if m.lead.broken != 0 || m.lead.phase != leadUp {
 			t.Fatalf("after %s: broken until %s, %s", m.now, m.lead.broken, m.lead.phase)
 		}
 		m.now += 200 * time.Millisecond
 	}
 	behind := *m
-	if behind.bringUp(); behind.lead.broken == 0 {
+	behind.bringUp()
+	if behind.lead.broken == 0 {
 		t.Error("a primary that stays behind what was seen of its timeline goes on")
 	}
 	loading := *m
 	loading.pg.Flushed = 128
-	if loading.bringUp(); loading.lead.broken != 0 || loading.lead.phase == leadUp {
+	loading.bringUp()
+	if loading.lead.broken != 0 || loading.lead.phase == leadUp {
 		t.Error("a primary that has flushed all of it during a bulk load does not go on")
 	}
 	m.pg.End = 120
-	if m.bringUp(); m.lead.phase == leadUp || m.lead.outrunAt != 0 {
+	m.bringUp()
+	if m.lead.phase == leadUp || m.lead.outrunAt != 0 {
 		t.Errorf("a newer look does not let it go on: %s", m.lead.phase)
 	}
 	stopped := *m
 	stopped.pg.Running, stopped.pg.End, stopped.lead = false, 100, lead{phase: leadUp, epoch: 1}
-	if stopped.bringUp(); stopped.lead.broken == 0 {
+	stopped.bringUp()
+	if stopped.lead.broken == 0 {
 		t.Error("a stopped directory that holds less than was seen is started")
 	}
 }
@@ -64,7 +69,8 @@ func TestRemadeIsNoCandidate(t *testing.T) {
 		op   opKind
 		want bool
 	}{{opNone, true}, {opFollow, true}, {opReclone, false}, {opRewind, false}} {
-		if m.op.kind = c.op; m.qualified() != c.want {
+		m.op.kind = c.op
+		if m.qualified() != c.want {
 			t.Errorf("during operation %d: qualified %v, want %v", c.op, !c.want, c.want)
 		}
 	}

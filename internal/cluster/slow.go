@@ -54,7 +54,8 @@ func (m *machine) advanceClock(e Tick) {
 	if stall := now - m.now - interval; stall > interval && m.contact != 0 && !m.is(SlowIsDead) {
 		now, m.skipped = now-stall, m.skipped+stall
 		m.contact, m.read.at, m.prop.at = m.contact-stall, m.read.at-stall, m.prop.at-stall
-		if m.stalledAt = now; stall > m.cfg.Timing.Suspect {
+		m.stalledAt = now
+		if stall > m.cfg.Timing.Suspect {
 			m.overload.silentAt = now
 		}
 		m.excusePeers(now)
@@ -166,7 +167,8 @@ func (m *machine) pinged(e Pinged) {
 	if p == nil {
 		return
 	}
-	if p.pingedAt = m.now; e.AgentGone {
+	p.pingedAt = m.now
+	if e.AgentGone {
 		p.agentGoneAt = m.now
 	} else if p.heard && !m.fresh(e.To) {
 		if p.silentAt <= p.heardAt && e.To == m.cluster.Primary.Node && !p.starved(m.cfg.Timing) {
@@ -208,7 +210,8 @@ func (m *machine) countVoters() (voters, alive int, busy bool) {
 		if n.Voter == 0 {
 			continue
 		}
-		if voters++; m.alive(n.ID) {
+		voters++
+		if m.alive(n.ID) {
 			alive, busy = alive+1, busy || m.busy(n.ID)
 		}
 	}

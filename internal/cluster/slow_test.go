@@ -68,7 +68,8 @@ func TestSelfFenceOfAnAgentThatAdoptsAPrimary(t *testing.T) {
 	} {
 		for _, known := range []bool{false, true} {
 			m := &machine{State: New(Config{Self: "a", Peers: []NodeID{"b", "c", "d"}[:x.peers], Timing: Timing{Heartbeat: beat, Suspect: s / 2, SelfFence: 2 * s, Stall: 3 * s}})}
-			if m.known = known; known {
+			m.known = known
+			if known {
 				m.cluster = ClusterState{S: []Member{b[0].Member, {Node: "c"}}, K: x.peers - 1}
 			}
 			m.pg, m.contact = x.pg, 1
@@ -114,11 +115,13 @@ func TestSilenceOfAPrimaryWithoutWrites(t *testing.T) {
 		}
 		asked := 0
 		for m.out = nil; m.alive("a"); m.out = nil {
-			if m.now += beat; x.powered {
+			m.now += beat
+			if x.powered {
 				m.pinged(Pinged{To: "a"})
 			}
 			if slices.Contains(m.out, Effect(PingPostmaster{To: "a"})) {
-				if asked++; x.answers {
+				asked++
+				if x.answers {
 					m.postmasterPinged(PostmasterPinged{To: "a"})
 				}
 			}
@@ -157,14 +160,16 @@ func TestNewAgentWaitsForAPrimaryWhoseKernelAnswers(t *testing.T) {
 			}
 			m.now, m.out = m.now+beat, nil
 			m.heartbeat("c", Heartbeat{Member: c, ReportsBlocked: true, NotStreaming: !x.otherStreams})
-			if m.pingSilent(); slices.Contains(m.out, Effect(Ping{To: "a", Postgres: true})) && m.now <= x.answers {
+			m.pingSilent()
+			if slices.Contains(m.out, Effect(Ping{To: "a", Postgres: true})) && m.now <= x.answers {
 				m.pinged(Pinged{To: "a"})
 			}
 		}
 		if m.now != x.suspected {
 			t.Errorf("%s: suspected after %v, want %v", x.name, m.now, x.suspected)
 		}
-		if m.heartbeat("a", Heartbeat{}); m.busy("a") {
+		m.heartbeat("a", Heartbeat{})
+		if m.busy("a") {
 			t.Errorf("%s: a late first heartbeat counts as a sign of load", x.name)
 		}
 	}

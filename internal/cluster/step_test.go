@@ -15,7 +15,8 @@ func TestStepIsPure(t *testing.T) {
 	steps := 0
 	for seed := uint64(1); seed <= 12; seed++ {
 		sim.Watch(sim.Generate(seed), func(s cluster.State, ev cluster.Event) {
-			if steps++; steps%7 != 0 {
+			steps++
+			if steps%7 != 0 {
 				return
 			}
 			before := fmt.Sprintf("%+v", s)

@@ -64,7 +64,8 @@ func (src *source) hideSecrets() {
 			found = append(found, strings.Trim(m[2], "\"' \t\r"))
 			for _, part := range strings.FieldsFunc(m[2], func(r rune) bool { return strings.ContainsRune("|>,[]{}", r) }) { // as YAML's errors quote them
 				if part = strings.TrimSpace(part); part != "" && !strings.Contains(part, ":") {
-					if src.secrets = append(src.secrets, strconv.Quote(part)); part[0] == '*' && len(part) > 3 {
+					src.secrets = append(src.secrets, strconv.Quote(part))
+					if part[0] == '*' && len(part) > 3 {
 						found = append(found, part)
 					}
 				}

@@ -119,7 +119,8 @@ func checkLimits(tokens token.Tokens) error {
 		if brackets+len(indents) > maxDepth {
 			return pos.errorf("nested more than %d levels deep; check the brackets and the indentation", maxDepth)
 		}
-		if count++; count > maxTokens {
+		count++
+		if count > maxTokens {
 			return pos.errorf("more than %d keys, values and punctuation marks; shorten the file", maxTokens)
 		}
 		previous = tk
@@ -169,7 +170,8 @@ func (a anchors) resolve(node ast.Node) (*value, error) {
 }
 
 func (v *value) grow(size int) error {
-	if v.size += size; v.size > maxExpanded {
+	v.size += size
+	if v.size > maxExpanded {
 		return v.pos.errorf("aliases expand the file to more than 4 MB; use fewer aliases")
 	}
 	return nil

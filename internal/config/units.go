@@ -91,7 +91,8 @@ func ParseDuration(text string) (time.Duration, error) {
 			return 0, fmt.Errorf("invalid duration %q; use a number with ms, s, min, h or d, such as 1.5s", clip(text))
 		}
 		n, ok := parseNumber(m[1])
-		if total += n * float64(durationUnit(m[2])); !ok || total >= math.MaxInt64 {
+		total += n * float64(durationUnit(m[2]))
+		if !ok || total >= math.MaxInt64 {
 			return 0, fmt.Errorf("the duration %q is out of range; use a shorter one", clip(text))
 		}
 		if rest = rest[len(m[0]):]; rest == "" {

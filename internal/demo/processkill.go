@@ -56,7 +56,8 @@ func (p *ProcessKill) Run(ctx context.Context) (_ *result.Run, err error) {
 			Params: map[string]any{"writers": writers, "rate": writeRate}, Promise: &result.Promise{Lose: result.LoseNothing},
 			Repetition: n, Planned: n, History: experiment.HistoryFile(fmt.Sprintf("%04d", n)), StartedS: time.Since(started).Seconds(),
 		}
-		if err = p.repetition(ctx, c, cell); cell.Verdict != "" {
+		err = p.repetition(ctx, c, cell)
+		if cell.Verdict != "" {
 			run.Cells = append(run.Cells, *cell)
 		}
 	}

@@ -39,7 +39,8 @@ func (p *Plan) Pending(run *result.Run) int { return len(p.pending(run)) }
 func (p *Plan) position(i int) (n, total int) {
 	for j, c := range p.cells {
 		if c.skip == "" {
-			if total++; j <= i {
+			total++
+			if j <= i {
 				n++
 			}
 		}

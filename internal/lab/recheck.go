@@ -73,7 +73,8 @@ func Recheck(ctx context.Context, dir string, run *result.Run, env map[string]st
 			}
 			r.Differs = difference(c, r)
 		case c.Experiment == pairedExperiment && c.Histogram != "":
-			if r.Differs = meanDiffers(c); r.Differs == "" {
+			r.Differs = meanDiffers(c)
+			if r.Differs == "" {
 				continue // a measurement has no verdict to check
 			}
 		default:
@@ -110,7 +111,8 @@ func conclusions(run *result.Run, same bool) []Rechecked {
 	var out []Rechecked
 	if !same {
 		former := *run
-		if former.Summary = reworded(run.Summary, again.Summary); !slices.EqualFunc(former.Summary, run.Summary, sameSentence) {
+		former.Summary = reworded(run.Summary, again.Summary)
+		if !slices.EqualFunc(former.Summary, run.Summary, sameSentence) {
 			out = append(out, Rechecked{
 				Cell: "the run's summary",
 				Note: "written by another build (" + orNone(run.Environment[VersionFact]) + "): figures were compared, wording was not",

@@ -114,7 +114,8 @@ func (r *recorder) result(s Step) (StepResult, error) {
 		return res, err
 	}
 	res.Latency = &lat
-	if res.NotSteady = r.bursts(); res.NotSteady != "" {
+	res.NotSteady = r.bursts()
+	if res.NotSteady != "" {
 		res.inBursts = true
 		return res, nil
 	}
@@ -155,7 +156,8 @@ func (w *stretch) median() float64 {
 		total += n
 	}
 	for _, b := range slices.Sorted(maps.Keys(w.seen)) {
-		if below += w.seen[b]; 2*below >= total {
+		below += w.seen[b]
+		if 2*below >= total {
 			return value(b)
 		}
 	}

@@ -77,7 +77,8 @@ func TestSteadyDriftingAndChanging(t *testing.T) {
 func TestBursts(t *testing.T) {
 	n := 0
 	throttled := func(float64) float64 {
-		if n++; n%40 == 0 {
+		n++
+		if n%40 == 0 {
 			return 90
 		}
 		return 0.25
@@ -87,12 +88,14 @@ func TestBursts(t *testing.T) {
 		t.Errorf("%+v, %q", s.Latency, s.NotSteady)
 	}
 	rep := Report{Steps: []StepResult{s}, Facts: map[string]string{"filesystem": "ext4"}}
-	if rep.conclude(); rep.Headline != nil || rep.Compare != nil {
+	rep.conclude()
+	if rep.Headline != nil || rep.Compare != nil {
 		t.Errorf("the median between two pauses is the headline: %v", *rep.Headline)
 	}
 	n = 0
 	s = recorded(t, 5*time.Second, func(float64) float64 { // a journal's commit now and then
-		if n++; n%1000 == 0 {
+		n++
+		if n%1000 == 0 {
 			return 20
 		}
 		return 0.25
@@ -101,7 +104,8 @@ func TestBursts(t *testing.T) {
 		t.Errorf("rare pauses: %q", s.NotSteady)
 	}
 	rep = Report{Steps: []StepResult{s}, Facts: rep.Facts}
-	if rep.conclude(); rep.Headline == nil || *rep.Headline != s.P50Ms || len(rep.Compare) != 2 {
+	rep.conclude()
+	if rep.Headline == nil || *rep.Headline != s.P50Ms || len(rep.Compare) != 2 {
 		t.Errorf("a steady disk has no headline: %+v", rep)
 	}
 }

@@ -18,7 +18,8 @@ func TestPostgresAnswersQuietlyUnlessFrozen(t *testing.T) {
 	if !postgresAnswers(t.Context(), address) {
 		t.Error("a running server gives no answer")
 	}
-	if s.Stop(); strings.Contains(s.Log(), "[127.0.0.1]") {
+	s.Stop()
+	if strings.Contains(s.Log(), "[127.0.0.1]") {
 		t.Errorf("the server has logged the connection:\n%s", s.Log())
 	}
 	if postgresAnswers(t.Context(), address) {

@@ -52,7 +52,8 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		if err == nil {
 			err = r.trySettings(ctx, r.config(), next)
 		}
-		if checked, checkedAt, invalid = text, time.Now(), ""; err != nil {
+		checked, checkedAt, invalid = text, time.Now(), ""
+		if err != nil {
 			invalid = fmt.Sprintf("%s would fail at the next start: %v", filepath.Base(file), err)
 		}
 		if r.inst != nil {

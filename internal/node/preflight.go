@@ -28,7 +28,8 @@ import (
 // CheckDirectory refuses a data directory that is not this node's. It changes nothing.
 func CheckDirectory(ctx context.Context, o process.Options) error {
 	p := &process.Process{Options: o, Config: o.Config}
-	if p.Member, _ = o.Config.Self(); p.Member.Witness {
+	p.Member, _ = o.Config.Self()
+	if p.Member.Witness {
 		return nil
 	}
 	if err := instance.CheckDirectory(ctx, p.InstanceConfig(), bootstrap.FirstNode(o.Config) == o.Config.Node); err != nil {

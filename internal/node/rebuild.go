@@ -91,10 +91,12 @@ func (r *rebuilds) checkPages(ctx context.Context, node cluster.NodeID) (damaged
 		_, answers, _ := r.pages.askAll(ctx)
 		if i := slices.IndexFunc(answers, func(l *api.Local) bool { return l != nil && l.Node == node && l.Pages != nil }); i >= 0 {
 			status := answers[i].Pages
-			if damaged = status.Damaged(); status.Checks >= started.Check {
+			damaged = status.Damaged()
+			if status.Checks >= started.Check {
 				return damaged, nil
 			}
-			if why = cmp.Or(status.Error, "the check has stopped"); status.Running && status.Error == "" {
+			why = cmp.Or(status.Error, "the check has stopped")
+			if status.Running && status.Error == "" {
 				workingAt = time.Now()
 			}
 		}

@@ -109,7 +109,8 @@ func testMembershipAndSettings(t *testing.T, release released.Release) {
 		}
 	}
 	if f := released.Decode[recovery.File](t, release.Read(t, "recovery.json")); release != released.Second {
-		if checkReleasedMembers(t, "the roster of recovery.json", f.Roster); f.Version != 1 {
+		checkReleasedMembers(t, "the roster of recovery.json", f.Roster)
+		if f.Version != 1 {
 			t.Errorf("recovery.json has format %d", f.Version)
 		}
 	}

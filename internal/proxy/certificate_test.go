@@ -28,15 +28,18 @@ func TestCertificateExpiresAndIsRenewed(t *testing.T) {
 	write(certFile, first.CertPEM)
 	write(keyFile, first.KeyPEM)
 	c, later := must(newCertificate(certFile, keyFile, caFile, slog.New(slog.DiscardHandler), now)), now.Add(2*time.Hour)
-	if c.reload(later); c.problem(now) != "" || !strings.Contains(c.problem(later), "renew "+certFile) {
+	c.reload(later)
+	if c.problem(now) != "" || !strings.Contains(c.problem(later), "renew "+certFile) {
 		t.Errorf("now %q, later %q", c.problem(now), c.problem(later))
 	}
 	write(certFile, second.CertPEM) // the key is still the old one
-	if c.reload(later); !must(c.get(nil)).Leaf.NotAfter.Equal(now.Add(time.Hour)) || !strings.Contains(c.problem(later), "do not load") {
+	c.reload(later)
+	if !must(c.get(nil)).Leaf.NotAfter.Equal(now.Add(time.Hour)) || !strings.Contains(c.problem(later), "do not load") {
 		t.Errorf("half a renewal: %q", c.problem(later))
 	}
 	write(keyFile, second.KeyPEM)
-	if c.reload(later); !must(c.get(nil)).Leaf.NotAfter.Equal(now.Add(24*time.Hour)) || c.problem(later) != "" || !c.expiry().Equal(ca.NotAfter()) {
+	c.reload(later)
+	if !must(c.get(nil)).Leaf.NotAfter.Equal(now.Add(24*time.Hour)) || c.problem(later) != "" || !c.expiry().Equal(ca.NotAfter()) {
 		t.Errorf("renewed: %q, expires %s", c.problem(later), c.expiry())
 	}
 }

@@ -112,7 +112,8 @@ func (p *proxy) report() api.ProxyReport {
 	if limit := api.MaxProxyReport / 8; len(r.Problem) > limit {
 		r.Problem = r.Problem[:limit]
 	}
-	if r.Drained = s.top.drain; p.pool != nil {
+	r.Drained = s.top.drain
+	if p.pool != nil {
 		status := p.pool.Status()
 		r.Waiting, r.Refusals, r.Disconnected = r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
 		r.Pooler = &api.Pooler{Version: api.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true,
@@ -134,8 +135,11 @@ func (p *proxy) monitor(ctx context.Context) {
 		p.probePrimary(ctx, s.top)
 		if problem := p.unhealthy(s); problem == "" {
 			problems = 0
-		} else if problems++; problems%30 == 5 {
-			p.log.Warn("proxy is unhealthy", "reason", problem, "hint", p.staleHint())
+		} else {
+			problems++
+			if problems%30 == 5 {
+				p.log.Warn("proxy is unhealthy", "reason", problem, "hint", p.staleHint())
+			}
 		}
 		nextLagging, nextDead := map[string]int{}, map[string]int{}
 		for node, address := range p.router.servers(portRead) {

@@ -90,7 +90,8 @@ func (p *proxy) dialPooled(ctx context.Context) (pool.Server, <-chan struct{}, e
 func startTLS(s *session, raw net.Conn) (_ net.Conn, err error) {
 	stop := context.AfterFunc(s.ctx, func() { _ = raw.Close() })
 	defer func() {
-		if stop(); err != nil {
+		stop()
+		if err != nil {
 			_ = raw.Close()
 		}
 	}()

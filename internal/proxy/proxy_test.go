@@ -127,7 +127,8 @@ func (b *testbed) add(name string) *member {
 		for buffer := make([]byte, 4096); ; {
 			n, err := c.Read(buffer)
 			m.received.Add(int64(n))
-			if _, _ = c.Write(buffer[:n]); err != nil {
+			_, _ = c.Write(buffer[:n])
+			if err != nil {
 				return
 			}
 		}

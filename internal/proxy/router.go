@@ -148,7 +148,8 @@ func (r *router) resetLocked(reason string, match func(*session) bool) {
 			n++
 		}
 	}
-	if r.resets += n; n > 0 {
+	r.resets += n
+	if n > 0 {
 		r.log.Warn("reset connections", "count", n, "reason", reason)
 	}
 }

@@ -105,7 +105,8 @@ func TestUnknownLagIsStale(t *testing.T) {
 			t.Errorf("%s: want %v", node, want)
 		}
 	}
-	if top.open = false; top.stale("unheard", 10) {
+	top.open = false
+	if top.stale("unheard", 10) {
 		t.Error("a standby is stale although nobody accepts writes")
 	}
 }
@@ -125,7 +126,8 @@ func TestReadPortLeavesAStandbyThatReplaysNothing(t *testing.T) {
 			t.Fatalf("check %d: chose %q, %+v", i, got, top.stalls)
 		}
 	}
-	if top.lag["b"] = 0; top.checked().stalls["b"].checks != 0 {
+	top.lag["b"] = 0
+	if top.checked().stalls["b"].checks != 0 {
 		t.Error("a standby that has caught up is still avoided")
 	}
 }

@@ -144,7 +144,8 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 			return heard, errVisited
 		}
 		if p.pool != nil && u.Term == top.term && string(from.Name) == top.primary {
-			if p.pool.SetPools(u.Pools); u.Logins != nil {
+			p.pool.SetPools(u.Pools)
+			if u.Logins != nil {
 				p.pool.SetLogins(u.Logins)
 				p.router.poke()
 			}

@@ -43,7 +43,8 @@ func (n *node) runAutomatic(ctx context.Context) error {
 		n.resumeSession(ctx)
 		claims, began := n.Claims, time.Now()
 		err := n.lead(ctx, func(ctx context.Context) error { return n.takeRole(ctx, lapses) })
-		if lapses++; !errors.Is(err, primary.ErrLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
+		lapses++
+		if !errors.Is(err, primary.ErrLeaseEnded) && !errors.Is(err, context.DeadlineExceeded) {
 			lapses = 0
 		} else if time.Since(began) > time.Minute {
 			lapses = 1
@@ -67,12 +68,14 @@ func (n *node) runAutomatic(ctx context.Context) error {
 		told = cause
 		n.ReportWaiting(cause)
 		pause := roleRetry
-		if wasted++; n.Claims == claims || err == nil || time.Since(began) > time.Minute {
+		wasted++
+		if n.Claims == claims || err == nil || time.Since(began) > time.Minute {
 			wasted = 0
 		} else if wasted > 1 { // a host that claims and fails must let the others try
 			pause = 4 * n.FenceAfter
 		}
-		if last = err; err != nil && !wait.Sleep(ctx, pause) {
+		last = err
+		if err != nil && !wait.Sleep(ctx, pause) {
 			return nil
 		}
 	}
@@ -127,7 +130,8 @@ func (n *node) stretchLease(ctx context.Context, limit time.Duration) {
 		if err == nil {
 			_, err = n.Replica.Numbers(ctx)
 		}
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return
 		}
 		lease = min(lease, failover.Stretch(time.Since(began)))

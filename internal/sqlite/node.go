@@ -96,7 +96,8 @@ func Follow(ctx context.Context, o Options) error {
 func run(ctx context.Context, o Options, role func(*node) error) error {
 	keepState := func(n *node) error {
 		err := role(n)
-		if o.inherited = n.Dir.State; errors.Is(err, host.ErrCopied) {
+		o.inherited = n.Dir.State
+		if errors.Is(err, host.ErrCopied) {
 			o.inherited.Node = rand.Text()
 		} else if errors.Is(err, statedir.ErrLost) && wait.Sleep(ctx, time.Second) { // a script may be about to put a directory there
 			_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)

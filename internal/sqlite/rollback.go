@@ -80,7 +80,8 @@ func (n *node) awaitPromotion(ctx context.Context) outcome {
 		if err == nil {
 			writer, _, err = n.Replica.LastWriter(ctx, h.Current)
 		}
-		if n.ReportWaiting(err); err != nil {
+		n.ReportWaiting(err)
+		if err != nil {
 			stamp = ""
 			continue
 		}

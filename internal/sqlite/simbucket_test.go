@@ -98,7 +98,8 @@ func (w *world) requireUninterrupted(t *testing.T, seed uint64, starts int) {
 	t.Helper()
 	var pauses int
 	w.do(func() { pauses = w.pauses })
-	if w.only(t, seed); len(w.history()) != starts || pauses > 0 {
+	w.only(t, seed)
+	if len(w.history()) != starts || pauses > 0 {
 		t.Errorf("seed %d: %d starts and %d pauses, want %d and none", seed, len(w.history()), pauses, starts)
 	}
 }

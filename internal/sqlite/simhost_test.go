@@ -430,7 +430,8 @@ func (w simWriter) mark(e *replica.Epoch) {
 
 func (w simWriter) PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
 	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
-	if beforeResume(); continuous {
+	beforeResume()
+	if continuous {
 		w.mark(e)
 	}
 	return continuous
@@ -562,10 +563,12 @@ func (w simWriter) FlushAgain(patience time.Duration) error {
 	w.do(func() { wal = w.wal })
 	for began := time.Now(); time.Since(began) < patience; {
 		var done bool
-		if w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.Position() }); done {
+		w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.Position() })
+		if done {
 			return nil
 		}
-		if m.UploadNow.Send(); !wait.Sleep(w.powered, 100*time.Millisecond) {
+		m.UploadNow.Send()
+		if !wait.Sleep(w.powered, 100*time.Millisecond) {
 			break
 		}
 	}

@@ -281,7 +281,8 @@ func TestAsynchronousStandbyTakesOverWithinEightSeconds(t *testing.T) {
 		w.only(t, seed)
 		worst = max(worst, w.history()[1].at.Sub(cut))
 	})
-	if t.Log("slowest failover after a power cut:", worst); worst > 8*time.Second {
+	t.Log("slowest failover after a power cut:", worst)
+	if worst > 8*time.Second {
 		t.Error("too slow")
 	}
 }
@@ -319,7 +320,8 @@ func TestFormerPrimaryResumesAfterAnOutage(t *testing.T) {
 		time.Sleep(length)
 		route(healthy, w.hosts...)
 		time.Sleep(30 * time.Second)
-		if w.only(t, seed); slices.ContainsFunc(w.history(), func(s start) bool { return s.host != primary }) {
+		w.only(t, seed)
+		if slices.ContainsFunc(w.history(), func(s start) bool { return s.host != primary }) {
 			t.Errorf("seed %d: another host took over after an outage of %s", seed, length)
 		} else if lost := w.lost(primary); lost > 0 {
 			t.Errorf("seed %d: %d commits lost", seed, lost)
@@ -453,7 +455,8 @@ func TestSlowBucketKeepsThePrimary(t *testing.T) {
 	eachWith(t, 2, bucketOnly, func(t *testing.T, seed uint64, w *world, _ *simHost) {
 		route(network{latency: 900 * time.Millisecond}, w.hosts...)
 		time.Sleep(time.Minute)
-		if w.only(t, seed); len(w.history()) != 1 {
+		w.only(t, seed)
+		if len(w.history()) != 1 {
 			t.Errorf("seed %d: the application was restarted", seed)
 		}
 	})
@@ -466,7 +469,8 @@ func TestVerySlowBucketStretchesTheLease(t *testing.T) {
 		time.Sleep(4 * time.Minute)
 		starts := len(w.history())
 		time.Sleep(2 * time.Minute)
-		if w.only(t, seed); len(w.history()) != starts {
+		w.only(t, seed)
+		if len(w.history()) != starts {
 			t.Errorf("seed %d: the application is still being restarted", seed)
 		}
 	})
@@ -480,7 +484,8 @@ func TestShortPausesOfTheBucketKeepThePrimary(t *testing.T) {
 			route(healthy, w.hosts...)
 			time.Sleep(5*time.Second + w.upTo(time.Second))
 		}
-		if w.only(t, seed); len(w.history()) != 1 {
+		w.only(t, seed)
+		if len(w.history()) != 1 {
 			t.Errorf("seed %d: the application was restarted", seed)
 		}
 	})
@@ -551,7 +556,8 @@ func TestLinkRidesOutPausesOfAnyLength(t *testing.T) {
 			route(healthy, w.hosts...)
 			time.Sleep(5*time.Second + w.upTo(time.Second))
 		}
-		if w.only(t, seed); len(w.history()) != 1 {
+		w.only(t, seed)
+		if len(w.history()) != 1 {
 			t.Errorf("seed %d: the application was restarted", seed)
 		}
 	})
@@ -582,11 +588,12 @@ func TestSlowClockIsCaught(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		route(faults[1], w.hosts[0])
 		time.Sleep(20 * time.Second)
-		if w.do(func() {
+		w.do(func() {
 			if len(w.violations) == 0 {
 				t.Error("two applications ran unnoticed")
 			}
-		}); t.Failed() {
+		})
+		if t.Failed() {
 			t.Log(w.history())
 		}
 	})

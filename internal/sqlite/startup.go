@@ -200,7 +200,8 @@ func (n *node) gatherEvidence(ctx context.Context, h replica.History) (e plan.Ev
 			return e, latest, err
 		}
 		if latest, err = n.Replica.Latest(ctx, h.Current, e.Beat); errors.Is(err, replica.ErrEmpty) || errors.Is(err, replica.ErrDamaged) {
-			if latest = (replica.Point{}); h.Current.Node == n.Dir.Node && (e.Beat.TXID > 0 || errors.Is(err, replica.ErrDamaged)) {
+			latest = (replica.Point{})
+			if h.Current.Node == n.Dir.Node && (e.Beat.TXID > 0 || errors.Is(err, replica.ErrDamaged)) {
 				n.Notices.FoundDamageAtStart(err)
 			}
 		} else if err != nil {

@@ -202,7 +202,8 @@ func (b *boot) request(ctx context.Context, write bool, effect func()) error {
 	thaw()
 	defer thaw()
 	var n network
-	if b.do(func() { n = b.network }); n.writesOnly && !write {
+	b.do(func() { n = b.network })
+	if n.writesOnly && !write {
 		n = network{latency: n.latency}
 	}
 	n.hang = n.hang || n.onlyUploads && ctx.Value(uploadKey{}) == nil || n.onlyRecords && ctx.Value(recordKey{}) == nil
@@ -265,7 +266,8 @@ func (w *world) store(key string, data []byte) {
 	if i, found := slices.BinarySearch(w.keys, key); !found {
 		w.keys = slices.Insert(w.keys, i, key)
 	}
-	if w.objects[key] = data; strings.Contains(key, "/heartbeats/") {
+	w.objects[key] = data
+	if strings.Contains(key, "/heartbeats/") {
 		w.beats[key] = time.Now()
 	}
 }

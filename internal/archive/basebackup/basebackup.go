@@ -146,7 +146,8 @@ func (j *job) run(ctx context.Context) (err error) {
 		}
 		return j.parts, j.hashes.Close()
 	})
-	if b.StoredSize += size; err != nil {
+	b.StoredSize += size
+	if err != nil {
 		return err
 	}
 	if err := j.server.nextFile(); err != nil {
@@ -191,7 +192,8 @@ type entries struct {
 // next skips what no backup holds. A restore links tablespaces itself, and decides whether it is a standby.
 func (in *entries) next() {
 	for in.header, in.err = in.Next(); in.err == nil; in.header, in.err = in.Next() {
-		if in.seen(in.header.Name); in.header.Typeflag != tar.TypeSymlink && in.header.Name != "standby.signal" {
+		in.seen(in.header.Name)
+		if in.header.Typeflag != tar.TypeSymlink && in.header.Name != "standby.signal" {
 			return
 		}
 	}
@@ -202,7 +204,8 @@ func (j *job) uploadTablespace(ctx context.Context, oid uint32) (err error) {
 		return err
 	}
 	in := &entries{Reader: tar.NewReader(j.server), seen: func(name string) { j.noteEntry(oid, name) }}
-	if in.next(); j.parent != nil {
+	in.next()
+	if j.parent != nil {
 		err = j.uploadChanges(ctx, oid, in)
 	} else {
 		err = j.uploadTars(ctx, oid, in)

@@ -47,7 +47,8 @@ func (j *job) chooseParent(ctx context.Context) error {
 // readEntry reads a tar entry, and passes the pages that this backup stores to store.
 func (j *job) readEntry(e pagelist.Entry, contents io.Reader, store func(n int64, page []byte) error) error {
 	j.hashes.Begin(e)
-	if j.entries++; e.Dir {
+	j.entries++
+	if e.Dir {
 		return nil
 	}
 	unchanged := func([]byte) (bool, error) { return false, nil }
@@ -73,7 +74,8 @@ func (j *job) readEntry(e pagelist.Entry, contents io.Reader, store func(n int64
 		if e.Name == "backup_label" {
 			j.backup.Label += string(page)
 		}
-		if j.backup.Size += int64(len(page)); n%32 == 0 {
+		j.backup.Size += int64(len(page))
+		if n%32 == 0 {
 			j.Progress.Report("copying data", j.backup.Size, max(j.estimate, j.backup.Size))
 		}
 	}

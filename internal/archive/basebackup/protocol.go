@@ -91,7 +91,8 @@ func (s *session) close() {
 func (s *session) receive() (pgproto3.BackendMessage, error) {
 	message, err := s.conn.ReceiveMessage(s.ctx)
 	if e, ok := message.(*pgproto3.ErrorResponse); ok {
-		if err = pgconn.ErrorResponseToPgError(e); s.warning != "" { // it names the block of a checksum failure
+		err = pgconn.ErrorResponseToPgError(e)
+		if s.warning != "" { // it names the block of a checksum failure
 			err = fmt.Errorf("%w (first warning: %s)", err, s.warning)
 		}
 	}

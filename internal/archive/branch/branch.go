@@ -198,7 +198,8 @@ func (s Store) Get(ctx context.Context, name string) (b Branch, err error) {
 	if err := json.Unmarshal(text, &b); err != nil || b.Format != recordFormat {
 		return b, fmt.Errorf("%s/%s is damaged or from a newer version of holdfast", dir, recordName)
 	}
-	if b.Name, b.Dir = name, filepath.Join(dir, "data"); b.isRunning(ctx) {
+	b.Name, b.Dir = name, filepath.Join(dir, "data")
+	if b.isRunning(ctx) {
 		b.State = Running
 	}
 	return b, nil

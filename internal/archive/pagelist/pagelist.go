@@ -106,7 +106,8 @@ func (w *Writer) Begin(e Entry) {
 	}
 	w.number(int64(e.Tablespace))
 	w.number(int64(len(e.Name)))
-	if _, _ = w.w.WriteString(e.Name); !e.Dir {
+	_, _ = w.w.WriteString(e.Name)
+	if !e.Dir {
 		w.number(e.Size)
 	}
 }
@@ -114,7 +115,8 @@ func (w *Writer) Begin(e Entry) {
 // Page adds page n of the last entry. Pages must be in ascending order.
 func (w *Writer) Page(n int64, data []byte) error {
 	w.number(n - w.next + 1)
-	if w.next = n + 1; w.kind == Changes {
+	w.next = n + 1
+	if w.kind == Changes {
 		w.number(int64(len(data)))
 	}
 	_, err := w.w.Write(data)
@@ -170,7 +172,8 @@ type reader struct {
 
 func (r *reader) bytes(n int) []byte {
 	if r.err == nil {
-		if _, r.err = io.ReadFull(r, r.buf[:n]); errors.Is(r.err, io.EOF) || errors.Is(r.err, io.ErrUnexpectedEOF) {
+		_, r.err = io.ReadFull(r, r.buf[:n])
+		if errors.Is(r.err, io.EOF) || errors.Is(r.err, io.ErrUnexpectedEOF) {
 			r.err = invalid("it ends early")
 		}
 	}
@@ -184,7 +187,8 @@ func (r *reader) bytes(n int) []byte {
 func (r *reader) number(limit int64) (n int64) {
 	for shift := 0; shift < 49; shift += 7 {
 		b := r.bytes(1)[0]
-		if n |= int64(b&0x7f) << shift; n > limit {
+		n |= int64(b&0x7f) << shift
+		if n > limit {
 			break
 		} else if b < 0x80 {
 			return n
@@ -204,7 +208,8 @@ func (r *reader) nextEntry() bool {
 	}
 	e := Entry{Dir: tag == tagDirectory}
 	e.Tablespace = uint32(r.number(1<<32 - 1))
-	if e.Name = string(r.bytes(int(r.number(maxName)))); !e.Dir {
+	e.Name = string(r.bytes(int(r.number(maxName))))
+	if !e.Dir {
 		e.Size = r.number(maxFileSize)
 	}
 	if !filepath.IsLocal(e.Name) || path.Clean(e.Name) != e.Name {
@@ -219,7 +224,8 @@ func (r *reader) page() (int64, []byte, error) {
 	if r.inFile {
 		step = r.number(r.entry.Pages() - r.next)
 	}
-	if r.inFile = step > 0; !r.inFile {
+	r.inFile = step > 0
+	if !r.inFile {
 		return 0, nil, cmp.Or(r.err, io.EOF)
 	}
 	r.next += step
@@ -240,7 +246,8 @@ func Split(file io.Reader, size int64, buf []byte) Source {
 		}
 		data := buf[:min(PageSize, size-n*PageSize)]
 		_, err := io.ReadFull(file, data)
-		if n++; errors.Is(err, io.EOF) {
+		n++
+		if errors.Is(err, io.EOF) {
 			err = io.ErrUnexpectedEOF
 		}
 		return n - 1, data, err

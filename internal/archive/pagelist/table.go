@@ -84,7 +84,8 @@ func (t *Table) Hashes(p Path) func() ([]byte, error) {
 	}
 	t.reader.Reset(io.NewSectionReader(t.spool, first*HashSize, left*HashSize))
 	return func() ([]byte, error) {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return nil, nil
 		}
 		_, err := io.ReadFull(t.reader, t.buf[:HashSize])

@@ -200,7 +200,8 @@ func (d *Dir) Place(e pagelist.Entry) (kept int64, err error) {
 	if err != nil {
 		return 0, cmp.Or(err, f.Close())
 	}
-	if dropCache(f); info.Size() != e.Size {
+	dropCache(f)
+	if info.Size() != e.Size {
 		Reserve(f, e.Size)
 		err = f.Truncate(e.Size)
 	}

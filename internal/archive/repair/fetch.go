@@ -52,7 +52,8 @@ func (x Exchange) open(ctx context.Context, req io.Reader) (r *response, err err
 	}
 	r.decoder, _ = zstd.NewReader(readerFunc(func(p []byte) (int, error) { // the options are valid
 		n, err := r.body.Read(p)
-		if r.received += int64(n); err != nil && !errors.Is(err, io.EOF) {
+		r.received += int64(n)
+		if err != nil && !errors.Is(err, io.EOF) {
 			r.broken = fmt.Errorf("%w: %w", ErrDisconnected, err)
 		}
 		return n, err
@@ -186,7 +187,8 @@ func (d *Dir) writeDigests(ctx context.Context, w io.Writer, key []byte, on Step
 			if err := cmp.Or(list.Page(n, digest), ctx.Err()); err != nil {
 				return err
 			}
-			if done += int64(e.PageLength(n)); n%64 == 0 {
+			done += int64(e.PageLength(n))
+			if n%64 == 0 {
 				on.Progress.Report(PhaseReading, done, max(done, req.Bytes))
 			}
 		}

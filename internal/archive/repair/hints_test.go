@@ -45,7 +45,8 @@ func TestOnlyMissingHintsAreLeft(t *testing.T) {
 	own, source := page(0x0800, same), page(0x0900, same)
 	for at := range own {
 		damaged := slices.Clone(own)
-		if damaged[at] ^= 1 << (at % 8); onlyLacksHints(damaged, source, block) {
+		damaged[at] ^= 1 << (at % 8)
+		if onlyLacksHints(damaged, source, block) {
 			t.Errorf("damage at byte %d stays", at)
 		}
 	}

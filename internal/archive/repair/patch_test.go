@@ -59,7 +59,8 @@ func TestPatchOfAPageThatChanged(t *testing.T) {
 	s, page := newSplitter(nil), heapPage()
 	_, patch := s.split(page)
 	patch = slices.Clone(patch)
-	if page[pageSize-10]++; s.apply(page, patch) {
+	page[pageSize-10]++
+	if s.apply(page, patch) {
 		t.Error("the patch was accepted")
 	}
 }

@@ -129,7 +129,8 @@ func (x *sender) begin(start basebackup.Start) error {
 }
 
 func (x *sender) entry(e pagelist.Entry, contents io.Reader) error {
-	if x.changes.Begin(e); e.Dir {
+	x.changes.Begin(e)
+	if e.Dir {
 		return nil
 	}
 	nextDigest := x.theirs.Hashes(e.Path)

@@ -132,7 +132,8 @@ func (d *destination) take(reuse bool) (err error) {
 	if errors.Is(unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
 		return fmt.Errorf("%s %w: another restore is running there", d.Name(), ErrNotEmpty)
 	}
-	if d.resumed = reuse && exists(d.Name(), workDir); d.resumed {
+	d.resumed = reuse && exists(d.Name(), workDir)
+	if d.resumed {
 		if err := d.RemoveAll(workDir); err != nil {
 			return err
 		}

@@ -232,7 +232,8 @@ func (f *feed) deliver(ctx context.Context, name, target string) error {
 			if !more {
 				return fs.ErrNotExist
 			}
-			if f.spooled = next.end; f.raise(next.limits) {
+			f.spooled = next.end
+			if f.raise(next.limits) {
 				return errRestart
 			}
 		case <-ctx.Done():

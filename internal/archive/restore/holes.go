@@ -159,7 +159,8 @@ func zeroedBlocks(path string) (holes []int64, blocks int64, err error) {
 				holes = append(holes, blocks)
 			}
 		}
-		if _ = f.Close(); !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		_ = f.Close()
+		if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, 0, err
 		}
 	}

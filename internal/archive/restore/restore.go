@@ -90,7 +90,8 @@ func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 
 func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*job, context.Context) error) (Result, error) {
 	unusable := checkEmpty(o.Dir)
-	if o.Delta = o.Delta && errors.Is(unusable, ErrNotEmpty); o.Delta {
+	o.Delta = o.Delta && errors.Is(unusable, ErrNotEmpty)
+	if o.Delta {
 		unusable = nil
 	}
 	if err := cmp.Or(checkSettings(o.Settings), unusable); err != nil {

@@ -140,7 +140,8 @@ func (v *verifier) record(ctx context.Context) (err error) {
 			r = v.result
 			r.OK = v.restored
 		}
-		if r.Damage = v.damageOf(b); r.OK || len(r.Damage) > 0 || r.Failure != "" {
+		r.Damage = v.damageOf(b)
+		if r.OK || len(r.Damage) > 0 || r.Failure != "" {
 			err = errors.Join(err, v.archive.PutVerification(ctx, r))
 		} else if b.Verification != nil && len(b.Verification.Damage) > 0 { // repaired since
 			err = errors.Join(err, v.archive.DeleteVerification(ctx, b.ID))
@@ -259,7 +260,8 @@ func (v *verifier) checkContents(ctx context.Context, j *job) error {
 	cmd := j.install.Command(ctx, j.Dir, "pg_amcheck", "--all", "--install-missing", "--jobs", strconv.Itoa(j.jobs()), "-h", server.SocketDir, "-p", "5432", "-U", role)
 	cmd.Env = append(cmd.Env, "PGOPTIONS="+settings.Options())
 	if err = v.runCheck(cmd, 2); err != nil {
-		if server.Kill(); server.Starved() {
+		server.Kill()
+		if server.Starved() {
 			return errors.New("pg_amcheck did not finish: its server ran out of disk space or memory")
 		}
 	}

@@ -118,13 +118,15 @@ func (s *Shipper) confirmed(ctx context.Context) bool {
 func (s *Shipper) answer(ctx context.Context, last *archive.Question) error {
 	stop := s.failIfSlow()
 	q, err := s.cfg.Archive.ReadQuestion(ctx)
-	if stop(); err != nil || q.Answered && q == *last {
+	stop()
+	if err != nil || q.Answered && q == *last {
 		return err
 	}
 	if err := s.checkIdentity(ctx); err != nil { // an empty mount point stays empty
 		return err
 	}
-	if *last = q; !q.Answered {
+	*last = q
+	if !q.Answered {
 		*last, _ = s.cfg.Archive.Answer(ctx, q) // a bucket that forbids overwriting still archives
 	}
 	return nil

@@ -53,7 +53,8 @@ func (p *poller) tick(ctx context.Context) {
 			written = due
 		}
 		written = cmp.Or(p.waiting, written)
-		if st.SourceErr = err; err != nil {
+		st.SourceErr = err
+		if err != nil {
 			return
 		}
 		st.Durable, p.answered = max(st.Durable, durable), time.Now()
@@ -66,7 +67,8 @@ func (p *poller) tick(ctx context.Context) {
 	if !p.ticked.IsZero() && now.Sub(p.ticked) > maxPause {
 		p.update(func(*Status) { p.doubt.Store(true) })
 	}
-	if p.ticked = now; err != nil {
+	p.ticked = now
+	if err != nil {
 		return
 	}
 	if p.observe(durable) && p.unscheduled.IsZero() {
@@ -144,7 +146,8 @@ func (p *poller) setTarget(m mark) {
 		if !p.unscheduled.IsZero() {
 			m.seen, p.unscheduled = p.unscheduled, time.Time{}
 		}
-		if p.target = m; len(p.pending) < maxPending {
+		p.target = m
+		if len(p.pending) < maxPending {
 			p.pending = append(p.pending, m)
 		} else {
 			p.pending[maxPending-1].lsn = m.lsn

@@ -83,7 +83,8 @@ func TestJoinAndRevoke(t *testing.T) {
 	expect(t, "address in use", Join(&r, clash), "same address")
 
 	r.Nodes = r.Nodes[:2]
-	if Revoke(&r, []uint64{1, 2, 3}); !r.Membership.Admits(host("c", "").Identity) {
+	Revoke(&r, []uint64{1, 2, 3})
+	if !r.Membership.Admits(host("c", "").Identity) {
 		t.Error("c was revoked while Raft still counts its vote")
 	}
 	Revoke(&r, []uint64{1, 2})

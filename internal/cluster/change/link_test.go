@@ -27,7 +27,8 @@ func TestEveryLinkConditionIsNeeded(t *testing.T) {
 		"no facts":           func(f *LinkFacts) { *f = LinkFacts{Sound: true} },
 	} {
 		f := proven
-		if spoil(&f); CheckLink(f) == nil {
+		spoil(&f)
+		if CheckLink(f) == nil {
 			t.Errorf("a standby links despite %s", name)
 		}
 	}

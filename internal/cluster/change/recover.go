@@ -61,7 +61,8 @@ func Recovered(last cluster.ClusterState, s Survivor, now time.Time) cluster.Clu
 	r.S, r.K, r.Paused = nil, 0, false
 	r.Degraded = cluster.Degraded{LSN: pg.End, Wall: time.Duration(now.UnixNano())}
 	r.Nodes = []cluster.Node{{ID: s.Host.Name, Voter: s.Voter}}
-	if r.CrossZone = r.CrossZone && s.Host.Zone != ""; r.CrossZone {
+	r.CrossZone = r.CrossZone && s.Host.Zone != ""
+	if r.CrossZone {
 		r.Nodes[0].Zone = s.Host.Zone
 	}
 

@@ -70,7 +70,8 @@ func (t *UpgradeTracker) Advance(r *cluster.ClusterState, f UpgradeFacts) (steps
 		return steps
 	}
 	if primary, answers := f.member(r.Primary.Node); answers {
-		if p.primaryAt = f.Now; primary.Busy {
+		p.primaryAt = f.Now
+		if primary.Busy {
 			p.busyAt = f.Now
 		}
 	}

@@ -27,7 +27,8 @@ func (p *lonePrimary) expect(phase cluster.UpgradePhase, steps ...Step) {
 	p.t.Helper()
 	self := UpgradeMember{Node: "a", Version: p.state.Version, Postgres: cluster.Postgres{Exists: true, Incarnation: 1}}
 	got := p.Advance(&p.state, UpgradeFacts{Self: "a", Members: []UpgradeMember{self}, Open: p.open})
-	if p.state.Version = max(p.state.Version, p.state.Upgrade.Since); p.state.Upgrade.Phase != phase || !slices.Equal(got, steps) {
+	p.state.Version = max(p.state.Version, p.state.Upgrade.Since)
+	if p.state.Upgrade.Phase != phase || !slices.Equal(got, steps) {
 		p.t.Fatalf("phase %s with steps %v, want %s with %v", p.state.Upgrade.Phase, got, phase, steps)
 	}
 }
@@ -45,7 +46,8 @@ func TestAbortCancelsTheConversion(t *testing.T) {
 	p.expect(cluster.UpgradeConverting)
 	p.Abort(p.state.Upgrade)
 	p.expect(cluster.UpgradeRolledBack)
-	if p.expect(cluster.UpgradeRolledBack, CancelTask); !p.Idle() {
+	p.expect(cluster.UpgradeRolledBack, CancelTask)
+	if !p.Idle() {
 		t.Error("not idle after the rollback")
 	}
 }
@@ -65,7 +67,8 @@ func TestAnalyzeIsRepeatedAfterLosingClientAccess(t *testing.T) {
 	p.expect(cluster.UpgradeAnalyzing, Analyze)
 	p.TaskEnded(TaskResult{Of: p.state.Upgrade, Failure: "no space", Open: true})
 	p.WithdrawAbort()
-	if p.expect(cluster.UpgradeDone); p.state.Upgrade.Reason != "no space" {
+	p.expect(cluster.UpgradeDone)
+	if p.state.Upgrade.Reason != "no space" {
 		t.Errorf("reason %q", p.state.Upgrade.Reason)
 	}
 }

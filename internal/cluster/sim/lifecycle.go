@@ -163,7 +163,8 @@ func (w *World) checkOneWritable() {
 		met := awake(x) && x.rival() && x.pg.running && x.pg.open && slices.ContainsFunc(w.nodes, func(y *node) bool {
 			return awake(y) && y.history == w.raft && w.both(x.i, y.i) && (lists(x, y) || lists(y, x))
 		})
-		if w.truth.rivalFor[x.i]++; !met {
+		w.truth.rivalFor[x.i]++
+		if !met {
 			w.truth.rivalFor[x.i] = 0
 		} else if w.truth.rivalFor[x.i] > rivalLimit {
 			w.fail("%s keeps a second history writable although it can reach the cluster", x.id)

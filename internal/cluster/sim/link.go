@@ -74,7 +74,8 @@ func (r *rebuild) openLinkSet(next func()) {
 		r.copyFor(cluster.Member{}, 100, func() string { return "no source" }, next)
 		return
 	}
-	if r.set = up.linkSet; r.set != nil {
+	r.set = up.linkSet
+	if r.set != nil {
 		facts := change.LinkFacts{Source: r.set.source, Upstream: r.upstream, Own: r.pg.stopped(), Sound: r.sound != 0 && r.sound == r.pg.inc, Mutation: r.w.sch.Mutation}
 		if change.CheckLink(facts) == nil {
 			next()

@@ -92,7 +92,8 @@ func (n *node) syncMembers() {
 		return
 	}
 	v := n.st.View()
-	if n.adopt(v.ClusterState.Membership); !n.alive {
+	n.adopt(v.ClusterState.Membership)
+	if !n.alive {
 		return
 	}
 	if v.Leads && n.roster.Version > 0 && len(n.roster.Hosts) > len(v.ClusterState.Nodes) {
@@ -153,7 +154,8 @@ func (n *node) adopt(m cluster.Membership) {
 	if !m.After(n.roster) {
 		return
 	}
-	if n.roster = m; !m.Admits(n.identity()) {
+	n.roster = m
+	if !m.Admits(n.identity()) {
 		n.exitRemoved()
 		return
 	}

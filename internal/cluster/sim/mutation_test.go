@@ -171,7 +171,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 // runMutated reports a violation only if the correct core passes the same schedule.
 func runMutated(s Schedule) Result {
 	r := Run(s, nil)
-	if s.Mutation = cluster.Correct; r.Broken != "" && Run(s, nil).Broken != "" {
+	s.Mutation = cluster.Correct
+	if r.Broken != "" && Run(s, nil).Broken != "" {
 		r.Broken = ""
 	}
 	return r

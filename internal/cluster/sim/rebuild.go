@@ -63,7 +63,8 @@ func (n *node) reclone(x cluster.Reclone) {
 	n.w.discards(n, 0)
 	n.forgetCopy()
 	r := &rebuild{node: n, id: x.ID, upstream: x.Upstream, reclone: x, facts: n.rebuildFacts()}
-	if r.facts.ForDamage = x.ForDamage; r.facts.Method() != change.ByLink {
+	r.facts.ForDamage = x.ForDamage
+	if r.facts.Method() != change.ByLink {
 		n.checkKeepsGoodPages(x)
 	}
 	r.plan()
@@ -284,7 +285,8 @@ func (n *node) checkMarked() {
 
 // giveUpData makes the data directory unusable before it has a replacement.
 func (n *node) giveUpData() {
-	if n.entitled = n.w.hasOtherCopy(n); !n.entitled {
+	n.entitled = n.w.hasOtherCopy(n)
+	if !n.entitled {
 		n.w.fail("%s gives up the last good copy beside the primary's", n.id)
 	}
 	p := &n.pg
@@ -327,7 +329,8 @@ func (r *rebuild) runRewind() (why string) {
 		r.facts.Remains.Overwritten = true
 		return "no source"
 	}
-	if p.torn = false; up == nil {
+	p.torn = false
+	if up == nil {
 		return "no source"
 	}
 	common := 0

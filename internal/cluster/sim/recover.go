@@ -68,7 +68,8 @@ func (n *node) survey(members cluster.Membership, last cluster.ClusterState, pg 
 		p := &s.Peers[slices.Index(hosts, o)]
 		p.Recovering = o.recovery != nil
 		p.MovedOn = !p.Recovering && change.ListFor(o.roster, n.identity()).After(members)
-		if p.Agent = o.roster.Admits(n.identity()); p.Agent {
+		p.Agent = o.roster.Admits(n.identity())
+		if p.Agent {
 			p.Blank, p.Voter, p.Quorum = change.IsBlank(o.disk), o.disk.Voter, o.voter.running && w.hasQuorum(o)
 			if !o.witness && !o.starting {
 				p.Postgres = o.look()

@@ -105,7 +105,8 @@ func Generate(seed uint64) Schedule {
 	pick := func() string {
 		x := r.n(total)
 		for _, k := range kinds {
-			if x -= k.weight; x < 0 {
+			x -= k.weight
+			if x < 0 {
 				return k.what
 			}
 		}

@@ -23,7 +23,8 @@ func TestSelfPromotions(t *testing.T) {
 		s.Mutation = mutation(t)
 		if r := Run(s, nil); r.Broken != "" {
 			t.Errorf("seed %d at %d ms: %s", s.Seed, r.At, r.Broken)
-			if failures++; failures == 1 {
+			failures++
+			if failures == 1 {
 				kept(t, Shrink(s))
 			} else if failures == 10 {
 				return

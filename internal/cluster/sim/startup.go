@@ -120,7 +120,8 @@ func (n *node) bootstrapRaft() {
 	for _, h := range n.configured().Hosts {
 		first.voters = append(first.voters, founderID(n.w.find(h.Name)))
 	}
-	if n.history = n.w.raft; n.w.state().Version > 0 || len(first.voters) == 1 && len(n.w.raft.committed) > 1 {
+	n.history = n.w.raft
+	if n.w.state().Version > 0 || len(first.voters) == 1 && len(n.w.raft.committed) > 1 {
 		n.history = &raft{committed: []entry{first}}
 		n.w.logf("%s: bootstraps a second cluster", n.id)
 		if n.w.state().Version == 0 {

@@ -23,10 +23,12 @@ func (n *node) interrupted() bool {
 		return false
 	}
 	x := &n.interruptions[0]
-	if x.after--; x.after > 0 {
+	x.after--
+	if x.after > 0 {
 		return false
 	}
-	if n.interruptions = n.interruptions[1:]; x.agentOnly {
+	n.interruptions = n.interruptions[1:]
+	if x.agentOnly {
 		n.w.logf("%s: the agent dies between two steps", n.id)
 		n.restartAgent(x.down)
 	} else {
@@ -51,7 +53,8 @@ func (n *node) afterFlush(fn func()) {
 func (n *node) steps(steps ...func()) {
 	n.afterFlush(func() {
 		process := n.process
-		if steps[0](); len(steps) > 1 && n.alive && n.process == process && !n.interrupted() {
+		steps[0]()
+		if len(steps) > 1 && n.alive && n.process == process && !n.interrupted() {
 			n.steps(steps[1:]...)
 		}
 	})

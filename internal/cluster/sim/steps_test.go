@@ -60,7 +60,8 @@ func (s story) crashes() iter.Seq[Schedule] {
 			for _, what := range []string{"interrupt-agent", "interrupt"} {
 				for first := range s.steps {
 					x := s.schedule
-					if x.Faults = append(slices.Clone(x.Faults), Fault{s.at, what, s.node, first, 300}); second >= 0 {
+					x.Faults = append(slices.Clone(x.Faults), Fault{s.at, what, s.node, first, 300})
+					if second >= 0 {
 						x.Faults = append(x.Faults, Fault{s.at + 1, what, s.node, second, 300})
 					}
 					if !yield(x) {
@@ -95,7 +96,8 @@ func crashAfterEveryStep(t *testing.T, stories ...story) {
 			for x := range s.crashes() {
 				x.Mutation = mutation(t)
 				r := Run(x, nil)
-				if cover.Add(r.Cover); r.Broken != "" {
+				cover.Add(r.Cover)
+				if r.Broken != "" {
 					kept(t, Shrink(x))
 					t.Fatalf("at %d ms: %s", r.At, r.Broken)
 				}

@@ -66,7 +66,8 @@ func (n *node) requestUpgrade() {
 		n.update(func(r *cluster.ClusterState) error {
 			return change.BeginUpgrade(r, checked, cluster.Release{Major: checked.Major + 1})
 		}, func(r cluster.ClusterState, err error) {
-			if n.job.beginning = false; err == nil {
+			n.job.beginning = false
+			if err == nil {
 				n.job.Begin(r.Upgrade)
 			}
 		})
@@ -261,7 +262,8 @@ func generateUpgrade(seed uint64) Schedule {
 	r := random{s: seed}
 	s := Schedule{Seed: seed, Nodes: []int{3, 3, 3, 5}[r.n(4)], K: 1, Loss: []float64{0, 0, 0.02}[r.n(3)], Slow: []float64{0, 0, 0.02}[r.n(3)]}
 	s.Witness = r.chance(0.3)
-	if s.Reader = s.Nodes == 5 && !s.Witness && r.chance(0.5); r.chance(0.2) {
+	s.Reader = s.Nodes == 5 && !s.Witness && r.chance(0.5)
+	if r.chance(0.2) {
 		s.Mode, s.K = cluster.Required, 1+r.n(s.Nodes/2)
 	}
 	at := r.between(2500, 6000)

@@ -125,7 +125,8 @@ func TestIdleClusterRarelyUploads(t *testing.T) {
 	before := puts.Load()
 	time.Sleep(65 * time.Second)
 	n := puts.Load() - before
-	if t.Logf("%d PUTs in 65 s", n); n > 2 || before == 0 {
+	t.Logf("%d PUTs in 65 s", n)
+	if n > 2 || before == 0 {
 		t.Errorf("%d PUTs while idle, after %d before", n, before)
 	}
 }
@@ -178,7 +179,8 @@ func TestSeedAndDisasterRecovery(t *testing.T) {
 		n := c.AddNode(name)
 		c.StartJoin(name + attributes)
 		c.awaitTrue(n, "SELECT pg_last_wal_replay_lsn() > '"+c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()")+"'")
-		if c.wantText(c.log(n), wantLog); strings.Count(c.log(n), "clone the data directory") != 1 {
+		c.wantText(c.log(n), wantLog)
+		if strings.Count(c.log(n), "clone the data directory") != 1 {
 			t.Errorf("%s was not built at the first attempt:\n%s", name, c.log(n))
 		}
 	}

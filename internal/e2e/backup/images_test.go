@@ -301,7 +301,8 @@ func TestImagesLoseNothing(t *testing.T) {
 		if step.restart {
 			down = c.Nodes
 		}
-		if c.kill(down...); step.dir == nil {
+		c.kill(down...)
+		if step.dir == nil {
 			n.Revert(image)
 		} else {
 			n.Revert(image, step.dir(n))

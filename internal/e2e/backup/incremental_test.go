@@ -83,7 +83,8 @@ func TestChainOnACluster(t *testing.T) {
 
 	c.must(os.Remove(filepath.Join(dir, clustertest.Name, "base", full, "data.tar.gz")))
 	repaired := c.awaitBackupAfter(second.ID).Archive.LastBackupID
-	if c.awaitNoAlarm(); strings.HasSuffix(repaired, "I") {
+	c.awaitNoAlarm()
+	if strings.HasSuffix(repaired, "I") {
 		t.Errorf("backup %s builds on a broken chain", repaired)
 	}
 	if b := c.createBackup(); b.Incremental() {

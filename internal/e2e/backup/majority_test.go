@@ -32,7 +32,8 @@ func newMajority(t *testing.T, primaryStays bool, then func(imaged)) majority {
 	c.Primary().Exec(clustertest.AppUser, "CREATE TABLE public.marks (mark text)")
 	c.mark("a")
 	nodes := append([]*clustertest.Node{c.Primary()}, c.Standbys()...)
-	if c.stayed, c.reverted = nodes[2], nodes[:2]; primaryStays {
+	c.stayed, c.reverted = nodes[2], nodes[:2]
+	if primaryStays {
 		c.stayed, c.reverted = nodes[0], nodes[1:]
 	}
 	c.awaitMarks(nodes, "a")

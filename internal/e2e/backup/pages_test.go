@@ -145,7 +145,8 @@ func (c fixture) follow(procedure string) (out string) {
 	c.t.Log(procedure)
 	for _, step := range printedStep.FindAllStringSubmatch(procedure, -1) {
 		r := c.Nodes[0].Run(strings.Fields(step[1])...)
-		if out = r.Stdout; r.Code != 0 && (r.Code != 3 || strings.HasPrefix(step[1], "pages repair")) {
+		out = r.Stdout
+		if r.Code != 0 && (r.Code != 3 || strings.HasPrefix(step[1], "pages repair")) {
 			c.t.Fatalf("%s: %s", step[1], r)
 		}
 	}
@@ -225,7 +226,8 @@ func TestKindsOfDamage(t *testing.T) {
 	c.createTables(tables...)
 	c.Eventually("a visibility map", func() error { // the standbys' feedback holds VACUUM back for a moment
 		// The primary creates the file even if it sets no bit, and then logs nothing.
-		if a.Exec(clustertest.AppUser, "VACUUM public.t5"); b.Exec(clustertest.AppUser, "SELECT pg_relation_size('public.t5', 'vm')") == "0" {
+		a.Exec(clustertest.AppUser, "VACUUM public.t5")
+		if b.Exec(clustertest.AppUser, "SELECT pg_relation_size('public.t5', 'vm')") == "0" {
 			return errors.New("it is empty")
 		}
 		return nil
@@ -289,7 +291,8 @@ func TestDamageAndBackups(t *testing.T) {
 		c.awaitBackupAfter(bad)
 	}
 	c.awaitAlarm(pagesDamaged, true)
-	if a.MustRun("backup", "create"); c.lastBackupMember() == taker.Name {
+	a.MustRun("backup", "create")
+	if c.lastBackupMember() == taker.Name {
 		t.Errorf("the damaged %s took another backup", taker.Name)
 	}
 	reader := c.Node("r")
@@ -322,7 +325,8 @@ func TestLostWriteOnBothStandbys(t *testing.T) {
 		c.damageRelation(n, "public.t", func(_, _ []byte) []byte { return old })
 	}
 	out := c.checkPages(3)
-	if c.wantText(out, "b: table public.t", "c: table public.t", "lacks a change"); strings.Contains(out, "a: table") {
+	c.wantText(out, "b: table public.t", "c: table public.t", "lacks a change")
+	if strings.Contains(out, "a: table") {
 		t.Errorf("the sound primary is outvoted:\n%s", out)
 	}
 }

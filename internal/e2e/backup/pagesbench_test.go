@@ -54,7 +54,8 @@ func BenchmarkPageCheck(b *testing.B) {
 		on, off, sum, squares = on+on1+on2, off+off1+off2, sum+cost, squares+cost*cost
 	}
 	for _, m := range c.AwaitHealthy().Members {
-		if b.Logf("%s: %+v", m.Node, *m.Pages); m.Pages.Found > 0 || m.Pages.Checks > 0 {
+		b.Logf("%s: %+v", m.Node, *m.Pages)
+		if m.Pages.Found > 0 || m.Pages.Checks > 0 {
 			b.Errorf("%s has reported damage, or its check has not lasted for all rounds", m.Node)
 		}
 	}

@@ -60,10 +60,12 @@ func TestReinitRepairs(t *testing.T) {
 	}
 
 	n = c.Standbys()[0]
-	if n.AwaitRebuild(reinit("--full")); len(repairs(n)) != 0 {
+	n.AwaitRebuild(reinit("--full"))
+	if len(repairs(n)) != 0 {
 		t.Error("--full made a repair")
 	}
-	if n.AwaitRebuild(reinit()); len(repairs(n)) != 1 {
+	n.AwaitRebuild(reinit())
+	if len(repairs(n)) != 1 {
 		t.Error("--full outlasted its rebuild")
 	}
 	n.CheckRebuilt()
@@ -218,7 +220,8 @@ func BenchmarkRepair(b *testing.B) {
 		primary.MustRun(append([]string{"reinit", n.Name}, flags...)...)
 		primary.Run("unfence", n.Name)
 		for now := former; now == former || now == ""; now = n.Incarnation() {
-			if time.Sleep(20 * time.Millisecond); time.Since(began) > time.Hour {
+			time.Sleep(20 * time.Millisecond)
+			if time.Since(began) > time.Hour {
 				b.Fatal("the rebuild has not ended")
 			}
 		}

@@ -58,7 +58,8 @@ func TestRecoveryRunbookRepeated(t *testing.T) {
 		c = start(from, "two")
 		a := c.Nodes[0]
 		c.awaitLog(a, "two/"+clustertest.Name+" holds the backups of an earlier cluster")
-		if a.Kill(); a.Incarnation() != "" {
+		a.Kill()
+		if a.Incarnation() != "" {
 			t.Errorf("a cluster from %q began beside a later history", from)
 		}
 	}

@@ -162,7 +162,8 @@ func TestExternalReplicationClients(t *testing.T) {
 		direct + "replication=database dbname=postgres": "pg_hba.conf rejects",
 	} {
 		conn, err := pgconn.Connect(t.Context(), dsn+options)
-		if c.wantText(fmt.Sprint(options, ": ", err), want); err == nil {
+		c.wantText(fmt.Sprint(options, ": ", err), want)
+		if err == nil {
 			_ = conn.Close(context.Background())
 		}
 	}

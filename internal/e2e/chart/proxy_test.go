@@ -88,7 +88,8 @@ func startStrictClients(t *testing.T, uri, sql string) (stop func() int) {
 			mu.Lock()
 			done, slowest = done+1, max(slowest, time.Since(start))
 			mu.Unlock()
-			if time.Sleep(100 * time.Millisecond); reconnect || running.Err() != nil {
+			time.Sleep(100 * time.Millisecond)
+			if reconnect || running.Err() != nil {
 				return nil
 			}
 		}

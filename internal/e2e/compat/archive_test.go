@@ -63,7 +63,8 @@ func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
 			t.Fatal(err)
 		}
 		got, err := exec.Command(filepath.Join(c.BinDir, "psql"), "-XAtc", "SELECT count(*) FROM public.ledger", b.DSN+"&dbname="+clustertest.AppUser).CombinedOutput()
-		if primary.MustRun("branch", "drop", "check", dir); strings.TrimSpace(string(got)) != want {
+		primary.MustRun("branch", "drop", "check", dir)
+		if strings.TrimSpace(string(got)) != want {
 			t.Errorf("%s restored %s rows of %s: %v", primary.Binary, got, want, err)
 		}
 	}

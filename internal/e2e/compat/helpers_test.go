@@ -65,7 +65,8 @@ func background(t *testing.T, n *clustertest.Node, args ...string) {
 	cmd.Stdout, cmd.Stderr = &out, &out
 	must(t, cmd.Start())
 	t.Cleanup(func() {
-		if _, _ = cmd.Process.Kill(), cmd.Wait(); t.Failed() {
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		if t.Failed() {
 			t.Logf("%v printed:\n%s", args, out.String())
 		}
 	})

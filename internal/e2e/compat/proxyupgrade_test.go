@@ -50,7 +50,8 @@ func testProxiesAcrossAnUpgrade(t *testing.T, from released.Release) {
 			for wait.Sleep(ctx, 10*time.Millisecond) {
 				write, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
 				err := conn.Exec(write, "INSERT INTO public.writes DEFAULT VALUES").Close()
-				if cancel(); err != nil {
+				cancel()
+				if err != nil {
 					t.Errorf("write through %s: %v", p.Listen, err)
 					return
 				}

@@ -14,7 +14,8 @@ import (
 func withNodeSetting(n *clustertest.Node, line string) (undo func()) {
 	var before string
 	n.EditConfig(func(text string) string {
-		if before = text; !strings.Contains(text, "\n  settings:\n") {
+		before = text
+		if !strings.Contains(text, "\n  settings:\n") {
 			text = strings.Replace(text, "\npostgres:\n", "\npostgres:\n  settings:\n", 1)
 		}
 		return strings.Replace(text, "\n  settings:\n", "\n  settings:\n    "+line+"\n", 1)

@@ -63,7 +63,8 @@ func TestWraparound(t *testing.T) {
 	s := d.Await("failing writes", func(s api.Status) bool { return !s.Open && s.WritesFail != "" && !s.FailoverReady })
 	d.awaitAlarm(primary, "wraparound", "0 million transaction IDs")
 	text := primary.MustRun("status")
-	if t.Log(text); !strings.Contains(text, "NOT accepting writes") || s.Epoch != 1 {
+	t.Log(text)
+	if !strings.Contains(text, "NOT accepting writes") || s.Epoch != 1 {
 		t.Errorf("want that in epoch 1, not %d", s.Epoch)
 	}
 	if code, _, _ := primary.Get("/primary"); code != http.StatusServiceUnavailable {

@@ -19,7 +19,8 @@ var _ = register(operation{name: "damage-object", kind: fault, weight: 4, roles:
 	}
 	a.damageArchive(part, one, func(b bucket.Bucket, key string) {
 		truncate := choose(a, false, true)
-		if a.logf("damaging %s (truncated: %t)", key, truncate); !truncate {
+		a.logf("damaging %s (truncated: %t)", key, truncate)
+		if !truncate {
 			must(b.Delete(a.ctx, key))
 		} else if body, err := b.Get(a.ctx, key); err == nil { // the primary may have deleted it
 			text, err := io.ReadAll(body)

@@ -43,7 +43,8 @@ var _ = register(operation{name: "revert-all", kind: fault, roles: primaryOnly, 
 	if a.proxy != nil && atRevert.Epoch > atImage.Epoch {
 		a.resetProxy()
 	}
-	if a.awaitWrites(); choose(a, false, true) {
+	a.awaitWrites()
+	if choose(a, false, true) {
 		a.holdfast("switchover", "--yes")
 	}
 	a.awaitRefusal()

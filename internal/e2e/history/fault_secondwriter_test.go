@@ -27,7 +27,8 @@ var _ = register(operation{name: "second-writer", kind: fault, claims: everythin
 			m.enlist()
 		}
 	}
-	if each(twin.members(), (*member).boot); all {
+	each(twin.members(), (*member).boot)
+	if all {
 		twin.awaitRefusal()
 		return nil
 	}

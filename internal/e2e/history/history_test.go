@@ -143,7 +143,8 @@ func newHistory(t *testing.T, p program, played scenario) *history {
 	}
 	for _, s := range played.steps {
 		for _, a := range s.actions {
-			if start.release = cmp.Or(start.release, a.op.release); a.op == majorUpgrade {
+			start.release = cmp.Or(start.release, a.op.release)
+			if a.op == majorUpgrade {
 				h.newPGBin = testenv.PostgresMajor(t, newMajor)
 				start.pgBin = testenv.UpgradablePostgres(t, oldMajor, h.newPGBin)
 			}
@@ -314,7 +315,8 @@ func (a *act) performBeside() {
 	if a.lasting {
 		a.sleep(notify.Gather + notify.Interval)
 	}
-	if a.hold(); undo != nil {
+	a.hold()
+	if undo != nil {
 		undo()
 	}
 }

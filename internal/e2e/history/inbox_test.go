@@ -69,7 +69,8 @@ func (in *inbox) open() map[string]notify.PayloadEvent {
 	open := map[string]notify.PayloadEvent{}
 	for _, m := range in.all() {
 		for _, e := range m.Events {
-			if delete(open, e.Key); e.State == notify.Firing {
+			delete(open, e.Key)
+			if e.State == notify.Firing {
 				open[e.Key] = e
 			}
 		}

@@ -38,7 +38,8 @@ func (h *history) bootstrap() {
 	h.site = h.newSite("", h.inbox)
 	binary, profile := currentBuild, "patient" // a busy machine must not cause failovers
 	if r := h.installed().release; r != "" {
-		if binary = r.Build(h.t, buildDir(h.t)); r == released.First {
+		binary = r.Build(h.t, buildDir(h.t))
+		if r == released.First {
 			profile = "default" // it has no other slow one
 		}
 	}

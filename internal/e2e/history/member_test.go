@@ -106,7 +106,8 @@ func (m *member) restartAgent(binary string) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.binary = binary; m.powered() && m.agent == nil {
+	m.binary = binary
+	if m.powered() && m.agent == nil {
 		must(m.startAgent())
 	}
 }
@@ -127,7 +128,8 @@ func (m *member) cutPower() {
 
 // powerOff needs m.mu.
 func (m *member) powerOff() {
-	if m.agent = nil; m.powered() {
+	m.agent = nil
+	if m.powered() {
 		logged, err := m.log.Stat()
 		must(err)
 		_, _, err = m.Host.(place.PowerCycler).Off(m.h.ctx)

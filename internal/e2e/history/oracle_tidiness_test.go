@@ -67,7 +67,8 @@ func (h *history) checkLeftovers() {
 	must(err)
 	for _, name := range logs {
 		text, err := os.ReadFile(name)
-		if must(err); bytes.Contains(text, []byte("[running]:\n")) {
+		must(err)
+		if bytes.Contains(text, []byte("[running]:\n")) {
 			failf(tidiness, "%s has a Go stack trace", name)
 		}
 	}
@@ -159,7 +160,8 @@ func leftDescriptors(whose string, p place.Process, limit int) error {
 	var targets []string
 	for _, e := range entries {
 		target, _ := os.Readlink(filepath.Join(dir, e.Name()))
-		if targets = append(targets, target); strings.HasSuffix(target, " (deleted)") {
+		targets = append(targets, target)
+		if strings.HasSuffix(target, " (deleted)") {
 			return fmt.Errorf("%s holds %s open", whose, target)
 		}
 	}

@@ -128,7 +128,8 @@ func (s *site) status() (best api.Status, err error) {
 		if viewErr != nil || !view.Known {
 			continue
 		}
-		if best, err = view, nil; view.Open {
+		best, err = view, nil
+		if view.Open {
 			break
 		}
 	}

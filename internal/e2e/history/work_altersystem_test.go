@@ -9,7 +9,8 @@ var _ = register(operation{name: "alter-system", roles: primaryOnly, run: func(a
 	a.facts.forget(subject)
 	before, _ := a.status()
 	a.admin("ALTER SYSTEM SET temp_buffers = '"+value+"'", "SELECT pg_reload_conf()")
-	if a.calendar.allowTimeToNotice(); before.Open {
+	a.calendar.allowTimeToNotice()
+	if before.Open {
 		a.facts.record(subject, fact{epoch: before.Epoch, query: "SELECT current_setting('temp_buffers') = '" + value + "'"})
 	}
 	return nil

@@ -6,7 +6,8 @@ var _ = register(operation{name: "new-database", roles: primaryOnly, needsCommit
 	drop := "DROP DATABASE IF EXISTS " + name + " WITH (FORCE)"
 	a.sql(drop, "CREATE DATABASE "+name)
 	a.sqlAt(func() login { return a.pooledLogin(name) }, "DROP TABLE IF EXISTS t; CREATE TABLE t AS SELECT 1 AS n")
-	if a.facts.record(name, fact{database: name, query: "SELECT count(*) = 1 FROM public.t"}); choose(a, true, false) {
+	a.facts.record(name, fact{database: name, query: "SELECT count(*) = 1 FROM public.t"})
+	if choose(a, true, false) {
 		return func() { a.facts.forget(name); a.admin(drop) }
 	}
 	return nil

@@ -8,7 +8,8 @@ var _ = register(operation{name: "mass-delete", roles: primaryOnly, needsCommits
 	a.createTable("events", 150_000, "")
 	a.facts.forget("events")
 	a.sql(fmt.Sprint("DELETE FROM events WHERE id > ", kept))
-	if a.recordRows("events", kept); choose(a, false, true) {
+	a.recordRows("events", kept)
+	if choose(a, false, true) {
 		a.sql("VACUUM events")
 	}
 	return nil

@@ -14,7 +14,8 @@ var _ = register(operation{name: "migration", weight: 2, roles: primaryOnly, nee
 	for i := range change {
 		change[i] = fmt.Sprintf(change[i], table)
 	}
-	if a.sql(change...); choose(a, false, false, true) {
+	a.sql(change...)
+	if choose(a, false, false, true) {
 		return func() { a.dropTable(table) }
 	}
 	return nil

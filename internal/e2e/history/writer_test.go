@@ -105,11 +105,13 @@ func (w *writer) session() {
 	for pause := time.Duration(0); wait.Sleep(w.h.writing, pause); {
 		began = time.Now()
 		result := w.write(c)
-		if pause = writeInterval; result.Outcome == labhistory.Acked {
+		pause = writeInterval
+		if result.Outcome == labhistory.Acked {
 			continue
 		}
 		w.complain(began, "write: "+result.Code)
-		if pause = retryInterval; result.Outcome != labhistory.Refused || w.route != direct {
+		pause = retryInterval
+		if result.Outcome != labhistory.Refused || w.route != direct {
 			return
 		}
 	}

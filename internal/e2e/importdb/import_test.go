@@ -215,7 +215,8 @@ func TestAbort(t *testing.T) {
 	for _, step := range []string{"creating the publication", "dumping", "restoring", "subscribing", ""} {
 		reached := m.atStep(step, func() {})
 		m.expect(0, m.startArgs())
-		if reached(); step == "" {
+		reached()
+		if step == "" {
 			m.awaitReady()
 			if r := m.Primary().Run("upgrade", "--bin", m.BinDir, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "import is in progress") {
 				t.Errorf("a major upgrade during an import: %s", r)

@@ -31,7 +31,8 @@ func (m *move) atStep(step string, act func()) (await func()) {
 		log := ""
 		for deadline := time.Now().Add(clustertest.Timeout); time.Now().Before(deadline); time.Sleep(200 * time.Microsecond) {
 			more, _ := io.ReadAll(f)
-			if log += strings.ReplaceAll(string(more), `"`, ""); strings.Contains(log, "import step="+step) {
+			log += strings.ReplaceAll(string(more), `"`, "")
+			if strings.Contains(log, "import step="+step) {
 				act()
 				seen <- true
 				return

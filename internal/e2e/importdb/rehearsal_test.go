@@ -79,7 +79,8 @@ func (s *site) applyFixes(r pgimport.Report) {
 		if !done[sql] {
 			s.source.admin(s.database, sql)
 		}
-		if done[sql] = true; strings.HasPrefix(sql, "CREATE ROLE holdfast_import ") {
+		done[sql] = true
+		if strings.HasPrefix(sql, "CREATE ROLE holdfast_import ") {
 			s.source.admin("postgres", "ALTER ROLE holdfast_import PASSWORD '"+ownerPassword+"'")
 			s.user = "holdfast_import"
 		}
@@ -89,7 +90,8 @@ func (s *site) applyFixes(r pgimport.Report) {
 func (s *site) begin(flags ...string) pgimport.Status {
 	s.t.Helper()
 	kept := s.Primary().Exec("postgres", "SELECT count(rolpassword) FROM pg_authid WHERE rolname = 'app'") == "1"
-	if s.expect(0, s.start(flags...)); kept { // from an earlier import
+	s.expect(0, s.start(flags...))
+	if kept { // from an earlier import
 		s.Primary().Exec("postgres", "ALTER ROLE app PASSWORD '"+clustertest.AppPassword+"'")
 	}
 	status := s.await("the end of the copy", func(s pgimport.Status) bool { return s.Ready || s.Phase == pgimport.PhaseFailed })

@@ -91,7 +91,8 @@ func TestPublicSchema(t *testing.T) {
 		notes := strings.Join(s.begin().Notes, "\n")
 		s.finish()
 		to := s.onTarget(icuSQL)
-		if t.Logf("ICU %s to %s", from, to); strings.Contains(notes, `"en-x-icu" (ICU `+from+" to "+to+")") != (from != to) {
+		t.Logf("ICU %s to %s", from, to)
+		if strings.Contains(notes, `"en-x-icu" (ICU `+from+" to "+to+")") != (from != to) {
 			t.Errorf("the notes are wrong about ICU: %s", notes)
 		}
 		if strings.Contains(notes, "other privileges") {

@@ -108,7 +108,8 @@ func TestRecoveryDuringTheSurvivorsElection(t *testing.T) {
 		must(t, err)
 		return strings.Contains(string(log), "propose: switchover")
 	}
-	if switchOver(); leadsRaft(c.Primary()) {
+	switchOver()
+	if leadsRaft(c.Primary()) {
 		switchOver()
 	}
 	standbys := c.Standbys()

@@ -84,8 +84,11 @@ func TestRestart(t *testing.T) {
 		now := c.await("whole again", func(s status) bool { return s.Open && len(s.S) == 2 })
 		if now.Epoch == before.Epoch {
 			gaps = append(gaps, gap)
-		} else if spoilt++; !c.excused() || spoilt > 5 {
-			t.Fatalf("round %d: epoch %d became %d: %+v", len(gaps), before.Epoch, now.Epoch, now.Failovers)
+		} else {
+			spoilt++
+			if !c.excused() || spoilt > 5 {
+				t.Fatalf("round %d: epoch %d became %d: %+v", len(gaps), before.Epoch, now.Epoch, now.Failovers)
+			}
 		}
 		before = now
 	}

@@ -317,7 +317,8 @@ func (s *storm) endure(length time.Duration, inspect func()) {
 		case <-time.After(500 * time.Millisecond):
 		}
 		now, err := s.statusOf(calm)
-		if s.must(err); now.Epoch != before.Epoch || len(now.S) != 2 || s.index(now.Primary) != s.primary {
+		s.must(err)
+		if now.Epoch != before.Epoch || len(now.S) != 2 || s.index(now.Primary) != s.primary {
 			s.t.Fatalf("after %v, the cluster has changed: %+v", time.Since(began), now)
 		}
 		for _, m := range now.Members {

@@ -78,7 +78,8 @@ func (f *fixture) openPage(n *clustertest.Node) page {
 	req, _ := http.NewRequestWithContext(f.t.Context(), http.MethodGet, p.url[:len(p.url)-1], nil)
 	resp, err := http.DefaultClient.Do(req)
 	f.must(err)
-	if _ = resp.Body.Close(); resp.StatusCode != http.StatusNotFound {
+	_ = resp.Body.Close()
+	if resp.StatusCode != http.StatusNotFound {
 		f.t.Errorf("a wrong token got %s", resp.Status)
 	}
 	p.browser.Open(p.url, 375, "light")
@@ -183,7 +184,8 @@ func TestRollingRestartKeepsTheAgeOfPlannedWork(t *testing.T) {
 	}
 	atLeast := time.Since(paused) - time.Second
 	s, err := c.Nodes[0].Status()
-	if c.must(err); !slices.ContainsFunc(s.Planned, func(p api.Plan) bool { return p.Kind == api.PlanPause && p.Age > atLeast }) {
+	c.must(err)
+	if !slices.ContainsFunc(s.Planned, func(p api.Plan) bool { return p.Kind == api.PlanPause && p.Age > atLeast }) {
 		t.Errorf("the pause began %s ago, but the plans are %#v", atLeast, s.Planned)
 	}
 }

@@ -234,7 +234,8 @@ func TestRestartsWithOutdatedConfiguration(t *testing.T) {
 	load.Verify()
 	a.Host = moved
 	a.Start()
-	if c.AwaitMembers("a", "b", "c"); !strings.Contains(b.MustRun("dsn"), moved) {
+	c.AwaitMembers("a", "b", "c")
+	if !strings.Contains(b.MustRun("dsn"), moved) {
 		t.Errorf("the DSN lacks the new address %s", moved)
 	}
 }

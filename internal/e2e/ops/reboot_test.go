@@ -30,7 +30,8 @@ func runExecStop(t *testing.T, n *clustertest.Node, state string) string {
 	cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", strings.NewReplacer("$$", "$", "/etc/holdfast/%i", n.EtcDir()).Replace(string(line[1])))
 	cmd.Env = []string{"PATH=" + bin}
 	out, err := cmd.CombinedOutput()
-	if t.Logf("ExecStop on %s (%s): %s", n.Name, state, out); err != nil {
+	t.Logf("ExecStop on %s (%s): %s", n.Name, state, out)
+	if err != nil {
 		t.Error(err)
 	}
 	return string(out)
@@ -64,7 +65,8 @@ func TestHostReboot(t *testing.T) {
 	runExecStop(t, standby, "degraded")
 	standby.StopAgent()
 	standby.Start()
-	if c.AwaitHealthy(); startTime(primary)+startTime(standby) != before {
+	c.AwaitHealthy()
+	if startTime(primary)+startTime(standby) != before {
 		t.Error("a restart of the service restarted Postgres")
 	}
 
@@ -116,7 +118,8 @@ func TestMaintenanceWithWitness(t *testing.T) {
 		c.AwaitHealthy()
 	}
 	load.Verify()
-	if runExecStop(t, w, "stopping"); w.AwaitExit() != 0 {
+	runExecStop(t, w, "stopping")
+	if w.AwaitExit() != 0 {
 		t.Error("the witness did not stop cleanly")
 	}
 }

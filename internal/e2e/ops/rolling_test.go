@@ -71,7 +71,8 @@ func TestRollingRestartStops(t *testing.T) {
 	if err := cmd.Wait(); cmd.ProcessState.Exited() {
 		t.Errorf("the restart was not interrupted: %v", err)
 	}
-	if c.AwaitHealthy(); others() != before {
+	c.AwaitHealthy()
+	if others() != before {
 		t.Error("members after the failed or interrupted one were restarted")
 	}
 	load.Verify()

@@ -115,12 +115,14 @@ func TestTroubleshootingHasEveryAlarm(t *testing.T) {
 	var raised []string
 	for _, kind := range alarmKinds() {
 		r, known := alarm.Lookup(kind)
-		if raised = append(raised, kind+"` | "+string(r.Severity)); !known {
+		raised = append(raised, kind+"` | "+string(r.Severity))
+		if !known {
 			t.Errorf("a notification of %s would give no next step: add it to the table in internal/node/alarm", kind)
 		}
 	}
 	slices.Sort(documented)
-	if slices.Sort(raised); !slices.Equal(documented, raised) {
+	slices.Sort(raised)
+	if !slices.Equal(documented, raised) {
 		t.Errorf("the page explains\n%v\nand the agent raises\n%v", documented, raised)
 	}
 }

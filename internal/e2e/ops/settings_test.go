@@ -22,7 +22,8 @@ import (
 func expectOutput(t *testing.T, n *clustertest.Node, code int, text string, args ...string) string {
 	t.Helper()
 	r := n.Run(args...)
-	if t.Logf("%q: %s", args, r); r.Code != code || !strings.Contains(r.Stdout+r.Stderr, text) {
+	t.Logf("%q: %s", args, r)
+	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, text) {
 		t.Errorf("want exit code %d and %q", code, text)
 	}
 	return r.Stdout + r.Stderr
@@ -90,7 +91,8 @@ func TestEditedRules(t *testing.T) {
 	} {
 		a.EditConfig(strings.NewReplacer(last, x.typo).Replace)
 		c.Await(x.want, func(s api.Status) bool { return strings.Contains(s.PrimaryAlarm("config-invalid"), x.want) })
-		if last = x.typo; strings.Contains(fileText(t, a.LogFile())+a.Run("status").Stdout, "S3cret") {
+		last = x.typo
+		if strings.Contains(fileText(t, a.LogFile())+a.Run("status").Stdout, "S3cret") {
 			t.Fatalf("%s: the log or status has the password", x.typo)
 		}
 	}

@@ -156,7 +156,8 @@ func startPgBouncer(b *testing.B, c *clustertest.Cluster) (address string) {
 		_ = os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644)
 	}
 	cmd := exec.CommandContext(b.Context(), "pgbouncer", "ini")
-	if cmd.Dir = dir; os.Geteuid() == 0 {
+	cmd.Dir = dir
+	if os.Geteuid() == 0 {
 		cmd.Args = append(cmd.Args, "--user", "nobody")
 	}
 	if err := cmd.Start(); err != nil {
@@ -180,7 +181,8 @@ func BenchmarkPooledPause(b *testing.B) {
 	for range 5 {
 		c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
 		gap, failed := longestGap(b, p.Listen, func() { switchover(c) })
-		if results["switchover-ms"] = append(results["switchover-ms"], gap); failed > 0 {
+		results["switchover-ms"] = append(results["switchover-ms"], gap)
+		if failed > 0 {
 			b.Errorf("%d writes failed in a switchover", failed)
 		}
 		old := c.Node(c.Await("readiness", func(s api.Status) bool { return s.FailoverReady }).Primary)

@@ -169,7 +169,8 @@ func (m *comparison) equal(i int, sql string) string {
 
 func (m *comparison) run(i int, sql string) {
 	m.Logf("session %d: %s", i, sql)
-	if m.equal(i, sql); !strings.HasPrefix(sql, "INSERT") {
+	m.equal(i, sql)
+	if !strings.HasPrefix(sql, "INSERT") {
 		m.history[i] = append(m.history[i], sql)
 	}
 }
@@ -242,7 +243,8 @@ func (m *comparison) awaitEqualLogins(refused bool) {
 					return err
 				}
 				got = append(got, s.outcome(conn, observeSQL))
-				if _ = conn.Close(m.Context()); refused {
+				_ = conn.Close(m.Context())
+				if refused {
 					return errors.New(s.name + " is admitted")
 				}
 			}

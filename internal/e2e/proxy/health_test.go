@@ -71,7 +71,8 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 	turn := make(chan string)
 	go func() { got, err := query(second, "SELECT pg_backend_pid()"); turn <- fmt.Sprint(got, err) }()
 	awaitMetric(c, p, "pool_waiting", "1")
-	if mustQuery(t, first, "COMMIT"); <-turn != backend+"<nil>" {
+	mustQuery(t, first, "COMMIT")
+	if <-turn != backend+"<nil>" {
 		t.Error("the second client did not get the first one's connection")
 	}
 	var burst sync.WaitGroup

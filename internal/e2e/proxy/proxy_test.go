@@ -98,7 +98,8 @@ func awaitValue(c *clustertest.Cluster, address, options, sql, want string) {
 func switchover(c *clustertest.Cluster) (warnings string) {
 	c.Eventually("a switchover", func() error {
 		r := c.Node(c.AwaitHealthy().Primary).Run("switchover")
-		if warnings = r.Stderr; r.Code != 0 {
+		warnings = r.Stderr
+		if r.Code != 0 {
 			return errors.New(r.String())
 		}
 		return nil

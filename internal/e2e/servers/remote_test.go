@@ -77,7 +77,8 @@ func TestInstallCreatesNoCluster(t *testing.T) {
 	s := sshtest.NewDebian(t).Servers(t, "", "a")[0]
 	s.Shell(t, "echo 'exit 0' >/usr/sbin/policy-rc.d")
 	missing, err := s.SSH.Missing(t.Context(), "sudo", "postgresql-17")
-	if must(t, err); !slices.Equal(missing, []string{"postgresql-17"}) {
+	must(t, err)
+	if !slices.Equal(missing, []string{"postgresql-17"}) {
 		t.Fatalf("missing: %q", missing)
 	}
 	if err := s.SSH.Install(t.Context(), "postgresql-99"); !errors.Is(err, remote.ErrNoPackage) || !strings.Contains(err.Error(), "Unable to locate") {

@@ -106,7 +106,8 @@ func TestHandoverWaitsForTheApplication(t *testing.T) {
 	b.exits(2, "goes back")
 	b.follow(b.writer(), flag).receives(a.writes())
 	time.AfterFunc(5*time.Second, func() { up.Store(true) })
-	if b.promote("--planned"); !up.Load() {
+	b.promote("--planned")
+	if !up.Load() {
 		t.Error("the handover was reported before the application answered")
 	}
 	b.healthy().hasAllOf(a)

@@ -144,7 +144,8 @@ func TestAutomaticFailover(t *testing.T) {
 				winner := g.primary(old)
 				fresh := winner.writes()
 				gaps = append(gaps, time.Since(began).Round(10*time.Millisecond))
-				if undo(); g.settled() != winner {
+				undo()
+				if g.settled() != winner {
 					t.Fatal("the old primary took over again")
 				}
 				if got := g.restored().rows(); !strings.HasPrefix(winner.rows(), got) || !strings.Contains(got, fresh+" ") {

@@ -49,7 +49,8 @@ func deployBesideACheckpoint(t *testing.T, beforeStop, onCatalog func(*host)) {
 		return true
 	})
 	beforeStop(a)
-	if a.stop(); catalog.Load() == 0 {
+	a.stop()
+	if catalog.Load() == 0 {
 		t.Fatal("the stop did not upload the catalog")
 	}
 	f.primary(a).has("a ")

@@ -88,7 +88,8 @@ func TestHandoverToAMissingProgramIsRefused(t *testing.T) {
 	s := onDirectory(t)
 	a := s.host().replicate("--exec", "sleep 100").healthy()
 	b := s.host().follow("--exec", "./no-such-server --port 80").healthy()
-	if b.run(4, "cannot run", "promote", b.db, "--planned"); strings.Contains(a.output(), "stopping") {
+	b.run(4, "cannot run", "promote", b.db, "--planned")
+	if strings.Contains(a.output(), "stopping") {
 		t.Error("the primary stopped")
 	}
 }
@@ -134,7 +135,8 @@ func TestReaderAfterARollback(t *testing.T) {
 		a.exec("CREATE TABLE u (" + columns + "); INSERT INTO u (x, y) VALUES ('x', 'y')").insert(string(rune('0' + i)))
 		b.receives(string(rune('0' + i)))
 		var got string
-		if s.check(reader.QueryRowContext(t.Context(), "SELECT x || y FROM u").Scan(&got)); got != "xy" {
+		s.check(reader.QueryRowContext(t.Context(), "SELECT x || y FROM u").Scan(&got))
+		if got != "xy" {
 			t.Errorf("with columns %s, the reader got %q", columns, got)
 		}
 		a.stop()

@@ -106,7 +106,8 @@ func TestDirectoryByHand(t *testing.T) {
 
 	// A restart continues the streams, and checks each file.
 	streams := a.status().Files[0].ReplicaURL
-	if once(a, 0, "complete=true"); a.status().Files[0].ReplicaURL != streams {
+	once(a, 0, "complete=true")
+	if a.status().Files[0].ReplicaURL != streams {
 		t.Error("the restart took a new snapshot")
 	}
 	s.copyFiles(a.db+".bak", a.db)
@@ -165,7 +166,8 @@ func TestRemovedDatabaseLeavesTheApplicationAlone(t *testing.T) {
 	f.check(os.Remove(gone.db))
 	f.await("the removal", func() bool { return !present(state) })
 	f.commit()
-	if a.healthy(); strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "giving up") {
+	a.healthy()
+	if strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "giving up") {
 		t.Error("the application was restarted")
 	}
 }

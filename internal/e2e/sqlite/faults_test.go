@@ -247,7 +247,8 @@ func TestSlowBucket(t *testing.T) {
 		standby = max(standby, time.Since(committed).Seconds())
 		bucket = max(bucket, a.host().status().Lag)
 	}
-	if t.Logf("at worst, the bucket was %.1f s behind and the standby %.1f s", bucket, standby); bucket > 5 || standby > 10 {
+	t.Logf("at worst, the bucket was %.1f s behind and the standby %.1f s", bucket, standby)
+	if bucket > 5 || standby > 10 {
 		t.Error("they did not keep up")
 	}
 }

@@ -121,7 +121,8 @@ func readersSeeWholeTransactions(t *testing.T, wal bool) {
 		})
 	}
 	a.stop()
-	if b.promote("--planned"); strings.Contains(b.output(), "again") {
+	b.promote("--planned")
+	if strings.Contains(b.output(), "again") {
 		t.Error("the standby's checksum drifted")
 	}
 	b.insert("new").has(values(reader))

@@ -143,7 +143,8 @@ func TestSnapshotReplacesTheCopiedBase(t *testing.T) {
 		all, _ := filepath.Glob(snapshots)
 		return !slices.Contains(all, base[0])
 	}))
-	if b.healthy().stop(); b.status().Epoch != 2 || strings.Contains(b.output(), "not_restorable") {
+	b.healthy().stop()
+	if b.status().Epoch != 2 || strings.Contains(b.output(), "not_restorable") {
 		t.Error("the epoch was damaged")
 	}
 	f.restoredByLitestream().has(b.rows())
@@ -172,7 +173,8 @@ func TestEpochsThatRestOnEarlierOnes(t *testing.T) {
 			f.ready()
 			safe := f.replicated()
 			a.run(0, "Healthy", "status", f.url, "--verify")
-			if a.logged("cannot copy"); a.status().Epochs != 3 {
+			a.logged("cannot copy")
+			if a.status().Epochs != 3 {
 				t.Fatal("a needed epoch was deleted")
 			}
 
@@ -265,7 +267,8 @@ func TestStoreThatRefusesCopies(t *testing.T) {
 	a.stop()
 	b.logged(copied)
 	f.await("a compaction", compacted.Load)
-	if b.healthy().stop(); strings.Contains(b.output(), "compaction failed") {
+	b.healthy().stop()
+	if strings.Contains(b.output(), "compaction failed") {
 		t.Error("Litestream cannot compact the epoch")
 	}
 	f.restoredByLitestream().has(b.rows())

@@ -63,7 +63,8 @@ func TestMain(m *testing.M) {
 	for i := 0; err == nil && i < 100000; i++ {
 		value := fmt.Sprintf("%d/%d", os.Getpid(), i)
 		if _, err = db.ExecContext(context.Background(), schema+"INSERT INTO t (value) VALUES (?)", value); err == nil {
-			if _, err = fmt.Fprintln(acked, value); times != nil {
+			_, err = fmt.Fprintln(acked, value)
+			if times != nil {
 				fmt.Fprintln(times, time.Now().UnixNano(), os.Getpid(), value)
 			}
 		}
@@ -249,7 +250,8 @@ func (h *host) start(args ...string) *host {
 	h.cmd, h.exited, h.log = cmd, exited, log.Name()
 	go func() { _ = cmd.Wait(); close(exited) }()
 	h.Cleanup(func() {
-		if <-exited; h.Failed() {
+		<-exited
+		if h.Failed() {
 			text, _ := os.ReadFile(log.Name())
 			h.Logf("%s at %s:\n%s", args[0], h.address, text)
 		}

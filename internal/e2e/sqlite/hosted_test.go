@@ -67,7 +67,8 @@ func TestSingleHostRidesOutAStall(t *testing.T) {
 	// After a clean stop, a replacement does not wait for the long lease.
 	b := f.launch(f.add())
 	f.hosts = f.hosts[1:]
-	if b.healthy(); strings.Contains(b.output(), "waiting for the lease") {
+	b.healthy()
+	if strings.Contains(b.output(), "waiting for the lease") {
 		t.Error("the replacement waited")
 	}
 }
@@ -145,7 +146,8 @@ func TestGuardPausesForAFrozenHoldfast(t *testing.T) {
 	thaw()
 	f.commit()
 	thawStandby()
-	if f.ready(); a.starts() != 1 || !a.isPrimary() {
+	f.ready()
+	if a.starts() != 1 || !a.isPrimary() {
 		t.Error("the application did not go on")
 	}
 }

@@ -87,7 +87,8 @@ func (r *receiver) hears(event string) {
 	r.Helper()
 	began := time.Now()
 	for !slices.Contains(r.received(), event) {
-		if time.Sleep(50 * time.Millisecond); time.Since(began) > time.Minute {
+		time.Sleep(50 * time.Millisecond)
+		if time.Since(began) > time.Minute {
 			r.Fatalf("no %q in %q", event, r.received())
 		}
 	}
@@ -305,7 +306,8 @@ func TestNotifyWhenThePrimaryIsGone(t *testing.T) {
 	a.kill()
 	pings := r.pings.Load()
 	r.hears("firing no_primary")
-	if r.heardOnly("firing no_primary"); r.pings.Load() != pings {
+	r.heardOnly("firing no_primary")
+	if r.pings.Load() != pings {
 		t.Error("a ping was sent without a primary")
 	}
 	a.replicate("--notify", r.file)
@@ -428,7 +430,8 @@ func TestHostThatIsKilledAfterAFailoverTellsOfItLater(t *testing.T) {
 	b.kill()
 	r.down.Store(false)
 	f.launch(b)
-	if r.hears("event primary_changed"); !r.mentions("may be missing") {
+	r.hears("event primary_changed")
+	if !r.mentions("may be missing") {
 		t.Errorf("the message does not name the loss: %s", r.texts)
 	}
 }
@@ -460,7 +463,8 @@ func TestDeployDuringAConsolesTransactionIsNotCritical(t *testing.T) {
 			a.check(err)
 			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
 			r.hears("event primary_changed")
-			if b.receives("before"); !r.mentions("The application's commits were all kept") || r.mentions("may be missing") {
+			b.receives("before")
+			if !r.mentions("The application's commits were all kept") || r.mentions("may be missing") {
 				t.Errorf("the message doubts the application's commits: %s", r.texts)
 			}
 		})

@@ -210,7 +210,8 @@ func TestReleasedHostBesideTodays(t *testing.T) {
 		f.standby()
 		f.replicated()
 		f.hosts = f.hosts[1:] // only the released host reaches the bucket
-		if f.outage(20*time.Second, nothing); !current.isPrimary() || strings.Contains(old.output(), "claimed") {
+		f.outage(20*time.Second, nothing)
+		if !current.isPrimary() || strings.Contains(old.output(), "claimed") {
 			t.Error("the released host tried to replace a primary that had a standby")
 		}
 		if r.Before(released.Fourth) {

@@ -75,7 +75,8 @@ func TestBackupThatIsSetAsideIsTold(t *testing.T) {
 				f.launch(a).healthy().stop()
 				f.copyFiles(backup, a.db)
 				f.launch(a)
-				if r.hears("event standby_modified"); !r.mentions("--force") {
+				r.hears("event standby_modified")
+				if !r.mentions("--force") {
 					f.Errorf("the message does not say how to roll back: %s", r.texts)
 				}
 			})

@@ -53,7 +53,8 @@ func TestToolsWorkInTheApplicationsDirectory(t *testing.T) {
 				}
 			}
 			a.run(4, "already the primary", "promote", f.path(a))
-			if a.insert("b").healthy(); strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "alarm raised") {
+			a.insert("b").healthy()
+			if strings.Count(a.output(), "application started") != 1 || strings.Contains(a.output(), "alarm raised") {
 				t.Error("the application was restarted, or an alarm was raised")
 			}
 		})

@@ -136,7 +136,8 @@ func TestForgottenWriteLock(t *testing.T) {
 	}
 	_, err = db.ExecContext(t.Context(), "COMMIT")
 	a.check(err)
-	if a.healthy(); strings.Count(a.output(), "application started") != 1 {
+	a.healthy()
+	if strings.Count(a.output(), "application started") != 1 {
 		t.Error("the application was restarted")
 	}
 }
@@ -156,7 +157,8 @@ func TestComputingMigrationRaisesNoAlarm(t *testing.T) {
 		exec("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1000000) INSERT INTO t (value) SELECT sum(i) FROM n")
 	}
 	exec("COMMIT")
-	if a.healthy(); strings.Contains(a.output(), "write_locked") {
+	a.healthy()
+	if strings.Contains(a.output(), "write_locked") {
 		t.Error("the migration raised write_locked")
 	}
 }
@@ -171,7 +173,8 @@ func TestTroubleWithTheBucketAfterAStandbyHasStopped(t *testing.T) {
 	f.standby().stop()
 	f.await("the spare's turn", func() bool { return named() > before })
 	f.outage(failover.MinLease+time.Second, func() {})
-	if f.commit(); strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
+	f.commit()
+	if strings.Count(a.output(), "application started") != 1 || !a.isPrimary() {
 		t.Error("the application was disturbed")
 	}
 }
@@ -190,7 +193,8 @@ func TestIsolatedPrimaryStops(t *testing.T) {
 			wrote = time.Duration(c.at - first.at)
 		}
 	}
-	if t.Log("the old application wrote for", wrote); wrote > failover.LinkLease(failover.MinLease) {
+	t.Log("the old application wrote for", wrote)
+	if wrote > failover.LinkLease(failover.MinLease) {
 		t.Error("that is longer than the lease")
 	}
 	if strings.Contains(hosts[1].output(), "standby_stalled") {

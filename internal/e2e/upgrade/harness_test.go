@@ -45,7 +45,8 @@ func start(t testing.TB, o clustertest.Options, archived bool) *fixture {
 	if o.InitFlags == nil {
 		o.InitFlags = []string{"--profile", "patient"} // the checks run initdb on every member at once
 	}
-	if c.Cluster = clustertest.New(t, o); archived {
+	c.Cluster = clustertest.New(t, o)
+	if archived {
 		c.archive = "file://" + filepath.Join(c.Dir, "archive")
 		for _, n := range c.Nodes {
 			n.EditConfig(func(text string) string { return text + "\narchive:\n  url: " + c.archive + "\n" })

@@ -114,7 +114,8 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 			t.Run(name+"/"+group[len(group)-1].name, func(t *testing.T) {
 				t.Parallel()
 				c := start(t, clustertest.Options{}, false)
-				if c.Primary().Exec(app, churnSQL); group[0].name == "cloning" {
+				c.Primary().Exec(app, churnSQL)
+				if group[0].name == "cloning" {
 					c.Primary().Exec(app, rebuiltIndexSQL)
 				}
 				load := c.StartLoad()
@@ -130,7 +131,8 @@ func TestInterruptedAtEveryStep(t *testing.T) {
 						return now.Upgrade != nil && (before.Upgrade == nil || now.Upgrade.Since > before.Upgrade.Since)
 					})
 					end := c.awaitEnd()
-					if t.Logf("interrupted while %s, the upgrade ended in phase %s", s.name, end); end == cluster.UpgradeRolledBack {
+					t.Logf("interrupted while %s, the upgrade ended in phase %s", s.name, end)
+					if end == cluster.UpgradeRolledBack {
 						c.expectVersion(c.old)
 					} else if s.undone && name != "standbys" {
 						t.Fatal("want a rollback")
@@ -179,7 +181,8 @@ func TestAbortWhileNoCloneSucceeds(t *testing.T) {
 	must(t, exec.Command("chown", "--reference", primary.DataDir(), filepath.Join(primary.DataDir(), "unreadable")).Run())
 	must(t, c.interruptCommandAt(primary, steps[1]))
 	s := c.Await("a failed clone", func(s api.Status) bool { return strings.Contains(strings.Join(s.Waiting, ""), "clone failed") })
-	if t.Log(primary.Run("status")); s.Open || s.FailoverReady {
+	t.Log(primary.Run("status"))
+	if s.Open || s.FailoverReady {
 		t.Error("the only copy accepts writes")
 	}
 	c.expect(primary, 4, []string{"cluster", "stop"}, "upgrade is in progress")

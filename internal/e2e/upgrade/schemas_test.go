@@ -252,7 +252,8 @@ func (m *migration) compare(what string, want, got []string) {
 			differences = append(differences, fmt.Sprintf("%+d %.200s", n, line))
 		}
 	}
-	if slices.Sort(differences); len(differences) > 0 || len(want) == 0 {
+	slices.Sort(differences)
+	if len(differences) > 0 || len(want) == 0 {
 		m.t.Errorf("%s differs in %d lines:\n%s", what, len(differences), strings.Join(differences[:min(len(differences), 60)], "\n"))
 	}
 }

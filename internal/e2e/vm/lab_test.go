@@ -54,7 +54,8 @@ func start(t *testing.T, study string, flags ...string) *labRun {
 		close(r.exited)
 	}()
 	t.Cleanup(func() {
-		if <-r.exited; !t.Failed() {
+		<-r.exited
+		if !t.Failed() {
 			_ = os.RemoveAll(dir)
 		}
 	})
@@ -63,7 +64,8 @@ func start(t *testing.T, study string, flags ...string) *labRun {
 
 func (r *labRun) expectExit(t *testing.T, code int) {
 	t.Helper()
-	if <-r.exited; r.cmd.ProcessState.ExitCode() != code {
+	<-r.exited
+	if r.cmd.ProcessState.ExitCode() != code {
 		t.Fatalf("%v, want exit code %d; see %s", r.cmd.ProcessState, code, r.out)
 	}
 }

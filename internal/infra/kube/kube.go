@@ -94,7 +94,8 @@ func List[T any](ctx context.Context, resource dynamic.ResourceInterface, select
 			}
 			all = append(all, item)
 		}
-		if options.Continue = page.GetContinue(); options.Continue == "" {
+		options.Continue = page.GetContinue()
+		if options.Continue == "" {
 			return all, nil
 		}
 	}

@@ -58,7 +58,8 @@ func (t *tracker) findCauses(all []*episode) []int {
 	}
 	roots := rootsOf(len(all), weight, func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
 	for i, e := range all {
-		if e.Cause = ""; roots[i] != i {
+		e.Cause = ""
+		if roots[i] != i {
 			e.Cause = all[roots[i]].Key
 		}
 	}
@@ -168,7 +169,8 @@ func (t *tracker) worsens(to Receiver, symptom *episode) bool {
 		if !r.Firing || e.Key != symptom.Cause && e.Cause != symptom.Cause {
 			continue
 		}
-		if blocked |= r.Fault.Blocks; r.Fault.Severity.rank() > worst.rank() {
+		blocked |= r.Fault.Blocks
+		if r.Fault.Severity.rank() > worst.rank() {
 			worst = r.Fault.Severity
 		}
 	}

@@ -238,7 +238,8 @@ func (n *Notifier) deliver(ctx context.Context, now time.Time, to Receiver, noti
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.sending, to)
-		if n.tracker.delivered(to, notices[:sent], now, n.Host); ctx.Err() == nil {
+		n.tracker.delivered(to, notices[:sent], now, n.Host)
+		if ctx.Err() == nil {
 			n.recordOutcome(to, err)
 		}
 	}()
@@ -250,7 +251,8 @@ func (n *Notifier) recordOutcome(to Receiver, err error) {
 	if to.Channel != ByPing || failed != (err != nil) {
 		signal(n.changed)
 	}
-	if delete(n.failures, to); err != nil {
+	delete(n.failures, to)
+	if err != nil {
 		if !failed {
 			f = Failure{Receiver: to, Since: time.Now()}
 			n.Log.Warn("cannot deliver a notification", "channel", to.Channel, "error", err)
@@ -304,8 +306,10 @@ func (n *Notifier) Test(ctx context.Context) []Result {
 	for i, to := range s.Receivers() {
 		all.Go(func() {
 			r := &results[i]
-			if r.Host, r.Channel = n.Host, to.Channel; to.Channel == ByPing {
-				if r.Skipped = n.Observe(ctx).Unhealthy; r.Skipped != "" {
+			r.Host, r.Channel = n.Host, to.Channel
+			if to.Channel == ByPing {
+				r.Skipped = n.Observe(ctx).Unhealthy
+				if r.Skipped != "" {
 					return
 				}
 			}

@@ -89,7 +89,8 @@ func Incidents(faults []Fault, explains func(cause, symptom Fault) bool) (all []
 		}
 		incident := Incident{Fault: f}
 		for j, symptom := range faults {
-			if symptom.Cause = f.Key; j != i && roots[j] == i {
+			symptom.Cause = f.Key
+			if j != i && roots[j] == i {
 				incident.Symptoms = append(incident.Symptoms, symptom)
 			}
 		}

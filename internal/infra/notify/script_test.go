@@ -154,7 +154,8 @@ func (s *scene) status() (api.Status, []*api.Local) {
 			l.Postgres.Upstream = s.state.Primary.Node
 		}
 		l.Archive.URL, l.Archive.Backups, l.Archive.CompleteUntil, l.Archive.LagSeconds = "file:///archive", 1, began, new(0.0)
-		if l.Archive.Failure = s.archiveFailure; s.archiveUnknown {
+		l.Archive.Failure = s.archiveFailure
+		if s.archiveUnknown {
 			l.Archive = backup.Status{URL: l.Archive.URL}
 		}
 		answers[i] = l
@@ -187,7 +188,8 @@ func TestScripts(t *testing.T) {
 				if strings.HasPrefix(line, " ") {
 					continue
 				}
-				if got += line; line == "\n" || line[0] == '#' {
+				got += line
+				if line == "\n" || line[0] == '#' {
 					continue
 				}
 				for said := range strings.Lines(s.do(t, line)) {

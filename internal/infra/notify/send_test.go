@@ -160,7 +160,8 @@ func TestFailedDeliveries(t *testing.T) {
 		{ByWebhook, 0, "", "connection refused", 0},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			if w.Header().Set("Location", "/"); c.wait > 0 {
+			w.Header().Set("Location", "/")
+			if c.wait > 0 {
 				w.Header().Set("Retry-After", "7")
 			}
 			w.WriteHeader(c.status)
@@ -217,8 +218,11 @@ func (s *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 	}
 	if len(s.answers) < 2 {
 		return []byte([]string{"Username:", "Password:"}[len(s.answers)]), false, nil
-	} else if s.loggedIn = s.answers[0] == "ops" && s.answers[1] == "test-only"; !s.loggedIn {
-		return nil, true, smtp.ErrAuthFailed
+	} else {
+		s.loggedIn = s.answers[0] == "ops" && s.answers[1] == "test-only"
+		if !s.loggedIn {
+			return nil, true, smtp.ErrAuthFailed
+		}
 	}
 	return nil, true, nil
 }
@@ -230,7 +234,8 @@ func (m *mailbox) Auth(mechanism string) (sasl.Server, error) {
 		return &loginServer{mailbox: m}, nil
 	}
 	return sasl.NewPlainServer(func(_, user, password string) error {
-		if m.loggedIn = user == "ops" && password == "test-only"; !m.loggedIn {
+		m.loggedIn = user == "ops" && password == "test-only"
+		if !m.loggedIn {
 			return smtp.ErrAuthFailed
 		}
 		return nil
@@ -292,7 +297,8 @@ func testEmail(t *testing.T, mechanism string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if server.AllowInsecureAuth = c.server == NoTLS; c.server == StartTLS {
+		server.AllowInsecureAuth = c.server == NoTLS
+		if c.server == StartTLS {
 			server.TLSConfig = secure
 		} else if c.server == ImplicitTLS {
 			l = tls.NewListener(l, secure)
@@ -348,7 +354,8 @@ func TestNotifier(t *testing.T) {
 	if webhook, command := n.tracker.due(s.Receivers()[0]), n.tracker.due(s.Receivers()[1]); len(webhook) != 1 || len(command) != 0 {
 		t.Errorf("after a restart, %v and %v are due", webhook, command)
 	}
-	if n.Configure(Settings{Webhook: server.URL + "/other"}); len(n.Report().Failures) != 0 {
+	n.Configure(Settings{Webhook: server.URL + "/other"})
+	if len(n.Report().Failures) != 0 {
 		t.Error("a new receiver has inherited the failure")
 	}
 }
@@ -374,7 +381,8 @@ func TestSince(t *testing.T) {
 	n, before := New(o, Settings{}), time.Now()
 	n.Configure(on)
 	since := n.Since()
-	if n.Configure(on); since.Before(before) || !n.Since().Equal(since) {
+	n.Configure(on)
+	if since.Before(before) || !n.Since().Equal(since) {
 		t.Errorf("turned on after %v, it gives %v and then %v", before, since, n.Since())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -242,7 +242,8 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		if !t.ended(e) || mayAddUp || pending && now.Sub(e.doubted) < retryFor {
 			continue
 		}
-		if delete(t.episodes, key); pending {
+		delete(t.episodes, key)
+		if pending {
 			dropped++
 			maps.DeleteFunc(t.told, func(k recordKey, _ Record) bool { return k.key == key })
 		}
@@ -278,7 +279,8 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.State = Happened
 		return n, !known && ripe
 	case t.ended(e):
-		if n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing; r.Firing {
+		n.State, n.Flapping, n.Missed = Resolved, false, !r.Firing
+		if r.Firing {
 			n.Node, n.Text, n.Cause = r.Fault.Node, r.Fault.Text, r.Fault.Cause // the fault may have moved since it was told
 		}
 		return n, r.Firing || untold && !e.explained
@@ -286,7 +288,8 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		n.Worse = ripe && e.Severity.rank() > r.Fault.Severity.rank()
 		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
 		followsPlan := r.Fault.Planned != "" && e.Planned == "" && e.absentAt.After(r.at) // whose end was too brief to be told
-		if n.Repeated = !relapse && !followsPlan; followsPlan {
+		n.Repeated = !relapse && !followsPlan
+		if followsPlan {
 			n.Since = e.severeSince
 		}
 		due = n.Worse || relapse || t.now.Sub(r.at) >= t.repeat
@@ -362,7 +365,8 @@ func (t *tracker) delivered(to Receiver, notices []Notice, at time.Time, host st
 // records returns the ledger as of now.
 func (t *tracker) records(now time.Time) (all []Record) {
 	for _, r := range t.told {
-		if r.Age = now.Sub(r.at); !r.Firing { // only its key matters
+		r.Age = now.Sub(r.at)
+		if !r.Firing { // only its key matters
 			r.Fault = Fault{Key: r.Fault.Key}
 		}
 		all = append(all, r)

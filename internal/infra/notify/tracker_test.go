@@ -264,7 +264,8 @@ func TestReceiverOutage(t *testing.T) {
 		w.faults = nil
 		w.run(outage)
 		w.cut = [3]bool{}
-		if w.want(t, time.Minute, want); (w.dropped > 0) != (want == "") {
+		w.want(t, time.Minute, want)
+		if (w.dropped > 0) != (want == "") {
 			t.Errorf("after %s, %d were dropped", outage, w.dropped)
 		}
 	}
@@ -302,7 +303,8 @@ func TestPing(t *testing.T) {
 	w := newWorld()
 	for _, change := range []func(){func() {}, func() { w.dead[0] = true }} {
 		change()
-		if w.run(10 * time.Minute); len(w.got) != 20 {
+		w.run(10 * time.Minute)
+		if len(w.got) != 20 {
 			t.Errorf("%d pings in 10 minutes", len(w.got))
 		}
 	}

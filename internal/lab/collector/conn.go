@@ -316,7 +316,8 @@ func (cn *conn) read(f *frame.Frame, now time.Duration) error {
 	case f.Outcome == frame.Fresh:
 		n.Fresh++
 	case f.Outcome == frame.Stale:
-		if n.Stale++; n.Stale == 1 {
+		n.Stale++
+		if n.Stale == 1 {
 			n.FirstStale = now
 		}
 		n.LastStale = now

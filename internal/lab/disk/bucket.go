@@ -39,7 +39,8 @@ func (b *bucket) take(n float64, now int64) int64 {
 		return 0
 	}
 	b.fill(now)
-	if b.level -= n; b.level >= 0 {
+	b.level -= n
+	if b.level >= 0 {
 		return 0
 	}
 	return int64(-b.level / b.rate * 1e9)

@@ -144,7 +144,8 @@ func (s *Session) dirtyPage(n *inode, idx int64, whole bool) (*page, error) {
 func (s *Session) freePages(n *inode, drop func(idx int64) bool) {
 	for idx, pg := range n.live.pages {
 		if drop(idx) {
-			if delete(n.live.pages, idx); !n.ext.has(run{idx, idx + 1}) {
+			delete(n.live.pages, idx)
+			if !n.ext.has(run{idx, idx + 1}) {
 				s.used.Add(-1)
 			}
 			pagePool.Put(pg)

@@ -58,7 +58,8 @@ func (h *Hist) Mean() time.Duration {
 func (h *Hist) Quantile(q float64) time.Duration {
 	left := int64(q*float64(h.count.Load()-1)) + 1
 	for i := range h.buckets {
-		if left -= h.buckets[i].Load(); left <= 0 {
+		left -= h.buckets[i].Load()
+		if left <= 0 {
 			return time.Duration((histLow(i) + histLow(i+1)) / 2)
 		}
 	}

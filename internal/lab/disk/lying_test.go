@@ -16,7 +16,8 @@ type cuttingImage struct {
 }
 
 func (c *cuttingImage) WriteAt(ino uint64, bufs [][]byte, off int64) error {
-	if c.left--; c.left == 0 {
+	c.left--
+	if c.left == 0 {
 		c.cut()
 	}
 	return c.memImage.WriteAt(ino, bufs, off)

@@ -188,7 +188,8 @@ func (s *Session) persist(keep []bool) error {
 		s.ops.clip(&s.log[i])
 	}
 	clear(s.log[rest:])
-	if s.log = s.log[:rest]; rest == 0 {
+	s.log = s.log[:rest]
+	if rest == 0 {
 		s.committed.Store(s.appended)
 		s.ops.committed()
 	} else {

@@ -147,7 +147,8 @@ func (m *machine) checkPrefix(t *rapid.T, old *reference) {
 			if k < len(steps) {
 				for _, f := range tears[k] {
 					tree := base.clone()
-					if f(tree); fits(tree) {
+					f(tree)
+					if fits(tree) {
 						return
 					}
 				}

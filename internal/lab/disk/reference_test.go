@@ -423,7 +423,8 @@ func linked(dir uint64, name string, ino uint64) refRec {
 		f: func(t refTree) {
 			t[dir].kids[name] = ino
 			n := t[ino]
-			if n.nlink++; !n.dir() {
+			n.nlink++
+			if !n.dir() {
 				return
 			}
 			n.nlink, n.parent = 2, dir

@@ -60,7 +60,8 @@ func Run(ctx context.Context, cfg *Config, engines ...Engine) error {
 	d.finder = newFinder(&c, dl, func(text string) { s.say(frame.Note, text) })
 	searching, endSearch := context.WithCancel(context.Background())
 	var search, writers sync.WaitGroup
-	if _, d.application = dl.(Application); d.application {
+	_, d.application = dl.(Application)
+	if d.application {
 		search.Go(func() { d.finder.abandon(ctx, searching, millis(c.WriteTimeoutMs)) })
 	} else {
 		search.Go(func() { d.finder.search(searching) })

@@ -23,7 +23,8 @@ func TestFill(t *testing.T) {
 		t.Error("the same seed and id make different payloads")
 	}
 	for _, other := range [][2]uint64{{1, 3}, {2, 2}} {
-		if fill(b, other[0], other[1]); bytes.Equal(a, b) {
+		fill(b, other[0], other[1])
+		if bytes.Equal(a, b) {
 			t.Errorf("seed %d and id %d make the same payload", other[0], other[1])
 		}
 	}

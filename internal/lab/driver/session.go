@@ -92,7 +92,8 @@ func fill(b []byte, seed, id uint64) {
 type turns struct{ share, due float64 }
 
 func (t *turns) read() bool {
-	if t.due += t.share; t.due < 1 {
+	t.due += t.share
+	if t.due < 1 {
 		return false
 	}
 	t.due--

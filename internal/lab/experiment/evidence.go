@@ -148,7 +148,8 @@ func decodeSurvivors(r io.Reader) (*Survivors, error) {
 			if r[1] < r[0] {
 				return nil, fmt.Errorf("%s: invalid id range %d to %d", set.Name, r[0], r[1])
 			}
-			if n += r[1] - r[0]; n > maxSurvivors {
+			n += r[1] - r[0]
+			if n > maxSurvivors {
 				return nil, fmt.Errorf("%s: more than %d ids", set.Name, uint64(maxSurvivors))
 			}
 		}

@@ -61,7 +61,8 @@ func FuzzSurvivors(f *testing.F) {
 		for _, set := range s.Sets {
 			n := 0
 			for range set.all() {
-				if n++; n > 1000 {
+				n++
+				if n > 1000 {
 					break
 				}
 			}

@@ -110,7 +110,8 @@ func (c *collector) collect(ctx context.Context) error {
 	c.ev.Asked = c.opts.Interval
 	c.ev.LoginMs = ms(c.s.login)
 	c.ev.Partial = !id.allStats
-	if c.m = findMachine(c.s.conn.PgConn().Conn().RemoteAddr(), id); c.m != nil {
+	c.m = findMachine(c.s.conn.PgConn().Conn().RemoteAddr(), id)
+	if c.m != nil {
 		c.ev.Server.OnHost = true
 		c.ev.Host = c.m.evidence()
 	}

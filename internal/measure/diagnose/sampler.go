@@ -123,7 +123,8 @@ func (c *collector) samples(ctx context.Context) error {
 
 func (c *collector) sample(ctx context.Context) error {
 	const name = "session activity"
-	if c.ev.SamplesDenied = c.denied[name]; c.ev.SamplesDenied {
+	c.ev.SamplesDenied = c.denied[name]
+	if c.ev.SamplesDenied {
 		return nil
 	}
 	begin := time.Now()

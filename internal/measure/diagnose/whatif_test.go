@@ -191,7 +191,8 @@ func TestNoEstimateFromNoise(t *testing.T) {
 		}).counter("pg_stat_wal", "wal_sync", 5000).onHost(4).e)
 		d.Storage.FlushMs, d.WhatIf = ptr(3), nil
 		a := assessor{d: d}
-		if a.whatIf(); (len(a.d.WhatIf) > 0) != want {
+		a.whatIf()
+		if (len(a.d.WhatIf) > 0) != want {
 			t.Errorf("with %d samples of I/O: %+v", ioSamples(d), a.d.WhatIf)
 		}
 	}

@@ -113,7 +113,8 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 	if l.Restored != nil {
 		m.RestoredCopy = l.Restored.Made
 	}
-	if m.Pages = l.Pages; l.Notify != nil {
+	m.Pages = l.Pages
+	if l.Notify != nil {
 		m.Notify = l.Notify.Status
 	}
 	p := l.Postgres
@@ -207,7 +208,8 @@ func (s *Status) describeArchive(answers []*Local) {
 		}
 		members = append(members, x)
 	}
-	if s.Archive.Job = job; s.Known && answered {
+	s.Archive.Job = job
+	if s.Known && answered {
 		s.Warnings = append(s.Warnings, backup.Warnings(s.Archive, members)...)
 	}
 }

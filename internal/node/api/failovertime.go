@@ -66,7 +66,8 @@ func (s *Status) successorWouldWait() bool {
 		if !m.Answers || m.Role != RoleStandby {
 			continue
 		}
-		if alive++; m.InS || m.SameZone {
+		alive++
+		if m.InS || m.SameZone {
 			ready++
 		}
 	}

@@ -20,12 +20,14 @@ func TestExpectedFailover(t *testing.T) {
 		s := Status{FailoverReady: true, K: 1, Members: []Member{{Node: "a", Role: RolePrimary, Answers: true},
 			{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.15)}, {Node: "c", InS: true, Answers: true, ReplaySeconds: second},
 			{Node: "reader", Answers: true, ReplaySeconds: new(500.0)}}}
-		if s.EstimateFailover(timing); s.ExpectedFailover.String() != want || (s.Failover().Answer == Yes) != (second != nil) {
+		s.EstimateFailover(timing)
+		if s.ExpectedFailover.String() != want || (s.Failover().Answer == Yes) != (second != nil) {
 			t.Errorf("got %q and %+v, want %q", s.ExpectedFailover, s.Failover(), want)
 		}
 	}
 	s := Status{Members: []Member{{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.0), Overloaded: "its disk is saturated"}}}
-	if s.EstimateFailover(timing); s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
+	s.EstimateFailover(timing)
+	if s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
 		t.Errorf("with an overloaded standby: %s", s.ExpectedFailover)
 	}
 	s = Status{K: 1, Members: []Member{{Node: "b", Role: RoleStandby, InS: true, Answers: true, ReplaySeconds: new(0.0)}, {}}}
@@ -39,7 +41,8 @@ func TestExpectedFailover(t *testing.T) {
 		{Member{Role: RoleWitness, Answers: true}, "about 1s"},
 	} {
 		s.Members[1], s.ExpectedFailover = c.third, nil
-		if s.EstimateFailover(timing); s.ExpectedFailover.String() != c.want {
+		s.EstimateFailover(timing)
+		if s.ExpectedFailover.String() != c.want {
 			t.Errorf("beside %+v: %s", c.third, s.ExpectedFailover)
 		}
 	}

@@ -289,7 +289,8 @@ func (s *Status) Majority() bool {
 	voters, up := 0, 0
 	for _, m := range s.Members {
 		if !m.Learner {
-			if voters++; m.Answers {
+			voters++
+			if m.Answers {
 				up++
 			}
 		}

@@ -18,7 +18,8 @@ func TestAlarmsBeforeTheFirstListing(t *testing.T) {
 		"a slow listing": {&term{resumes: true, began: now.Add(-2 * FirstUploadWait)}, alarmTexts{alarmArchive: NotListed}},
 	} {
 		texts := alarmTexts{alarmUnrestorable: NotListed}
-		if texts.excuseColdStart(c.term); !maps.Equal(texts, c.want) {
+		texts.excuseColdStart(c.term)
+		if !maps.Equal(texts, c.want) {
 			t.Errorf("%s: alarms %v, want %v", name, texts, c.want)
 		}
 	}

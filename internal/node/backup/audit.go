@@ -59,7 +59,8 @@ func (t *term) keepAuditing(ctx context.Context, a *archive.Archive, shipper *sh
 		}
 	}()
 	for delay := time.Duration(0); wait(ctx, delay, t.auditNow); {
-		if delay = t.settings.policy.CheckEvery; t.audit(ctx, a, shipper, false) != nil {
+		delay = t.settings.policy.CheckEvery
+		if t.audit(ctx, a, shipper, false) != nil {
 			delay = min(delay, auditRetry)
 		}
 	}

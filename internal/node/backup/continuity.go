@@ -75,7 +75,8 @@ func (t *term) mayStart(o archive.Options) func(context.Context) error {
 		for _, n := range others {
 			ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 			out, err := s.call(ctx, n.ID, Request{Op: OpLook, URL: url})
-			if cancel(); out.Found {
+			cancel()
+			if out.Found {
 				return fmt.Errorf("%s is empty on %s, but %s sees the cluster's archive there: mount the same storage, or correct the endpoint", url, s.Self, n.ID)
 			}
 			agreed = agreed && err == nil

@@ -15,7 +15,8 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 	s, prunedAfter, following := t.service, "", false
 	mirror := archive.Mirror{Progress: func(archive.Progress) { t.noteProgress(alarmCopy) }}
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
-		if delay = tickInterval; !caughtUp(t.shipping()) {
+		delay = tickInterval
+		if !caughtUp(t.shipping()) {
 			t.expect(alarmCopy, time.Time{}, 0)
 			continue
 		}

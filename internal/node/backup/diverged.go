@@ -65,7 +65,8 @@ func (t *term) standing(ctx context.Context) archive.Standing {
 			continue
 		}
 		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.URL == own.URL {
-			if out.Cold = theirs.ArchivedLSN == 0; theirs.Diverged != nil && (out.Refused == nil || theirs.Diverged.Rival) {
+			out.Cold = theirs.ArchivedLSN == 0
+			if theirs.Diverged != nil && (out.Refused == nil || theirs.Diverged.Rival) {
 				out.Refused = theirs.Diverged
 			}
 		}
@@ -130,7 +131,8 @@ type silentArchive struct {
 // SurveyArchive finds out for a recovery which timelines the archive has, and whether it has a writer.
 func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 	c, t := s.current()
-	if out.URL = clusterURL(c.URL, s.Cluster); out.URL == "" {
+	out.URL = clusterURL(c.URL, s.Cluster)
+	if out.URL == "" {
 		return out
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyWithin)
@@ -151,7 +153,8 @@ func (s *Service) SurveyArchive(ctx context.Context) (out change.Archive) {
 		return out
 	}
 	life, err := a.AskWriter(ctx, x.Identity, tip, c.checkInterval())
-	if out.Written = life != archive.Silent; err != nil {
+	out.Written = life != archive.Silent
+	if err != nil {
 		out.Error = err.Error()
 	} else if !out.Written {
 		s.silent.Store(&silentArchive{c, tip, time.Now()})

@@ -50,7 +50,8 @@ func summarize(c *archive.Catalog) (sum Summary, newest archive.Backup, latest a
 			sum.LastBackupID, sum.LastBackup, sum.LastFullBackup = b.ID, b.EndTime, b.Full().EndTime
 		}
 		if v := b.Verification; v != nil && !v.Time.Before(latest.Time) && (!v.OK || c.Restorable(b)) {
-			if latest = *v; v.OK {
+			latest = *v
+			if v.OK {
 				sum.LastVerified = v.Time
 			}
 		}

@@ -148,7 +148,8 @@ func (q *requestQueue) poll(ticket string, incremental bool) Response {
 	defer q.mu.Unlock()
 	if ticket == "" {
 		ticket = rand.Text()
-		if q.pending = append(q.pending, ticket); incremental {
+		q.pending = append(q.pending, ticket)
+		if incremental {
 			q.incremental = append(q.incremental, ticket)
 		}
 		notify(q.wake)
@@ -207,7 +208,8 @@ func Create(ctx context.Context, send func(Request) (Response, error), progress 
 		default:
 			progress.Report("waiting for the primary", 0, 0)
 		}
-		if req.Ticket = out.Ticket; !wait(ctx, 100*time.Millisecond, nil) {
+		req.Ticket = out.Ticket
+		if !wait(ctx, 100*time.Millisecond, nil) {
 			return out, ctx.Err()
 		}
 	}

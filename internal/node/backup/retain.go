@@ -86,7 +86,8 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		if n := len(theirs.Starts); n > 0 && !slices.Contains(x.Starts, theirs.Starts[n-1]) {
 			x.Starts = theirs.Starts // a switchover may follow the first upload at once
 		}
-		if x.CommandLSN = command; theirs.CopyURL != own.CopyURL {
+		x.CommandLSN = command
+		if theirs.CopyURL != own.CopyURL {
 			x.LastCopy = copied
 		}
 		if theirs.LagSeconds != nil {

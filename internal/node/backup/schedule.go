@@ -55,7 +55,8 @@ type backoff struct {
 func (b *backoff) ready() bool { return time.Now().After(b.until) }
 
 func (b *backoff) record(failed bool) {
-	if b.delay = min(max(2*b.delay, 5*time.Second), time.Hour); !failed {
+	b.delay = min(max(2*b.delay, 5*time.Second), time.Hour)
+	if !failed {
 		b.delay = 0
 	}
 	b.until = time.Now().Add(b.delay)
@@ -153,7 +154,8 @@ func (sc *scheduler) load(ctx context.Context) {
 	if err == nil && len(sc.overview.Load().goneFrom(c)) > 0 {
 		pruned, err = sc.archive.Pruned(ctx)
 	}
-	if sc.loadRetry.record(err != nil); err != nil {
+	sc.loadRetry.record(err != nil)
+	if err != nil {
 		sc.loadedAt = time.Time{}
 		sc.service.Log.Warn("cannot list the backups", "error", err)
 		if sc.backupIsDue() || sc.loadRetry.delay > catalogMaxAge { // by then, it holds up verification and pruning too

@@ -76,7 +76,8 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	}
 	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().ClusterState.Timeline, Tablespaces: locations, TablespacePrefix: tablespacePrefix,
 		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) {
-			if report(p); p.Total > 0 {
+			report(p)
+			if p.Total > 0 {
 				progress(p.Done, p.Total)
 			}
 		}})
@@ -97,7 +98,8 @@ func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, e
 	case c.ToTime != "":
 		t.Time, err = restore.ParseTime(c.ToTime, time.Now())
 	case c.ToLSN != "":
-		if t.LSN, err = wal.ParseLSN(c.ToLSN); t.LSN == 0 {
+		t.LSN, err = wal.ParseLSN(c.ToLSN)
+		if t.LSN == 0 {
 			err = errors.New("invalid to_lsn: write an LSN like 0/3000148")
 		}
 	}

@@ -168,7 +168,8 @@ func (s *Service) reconcile(ctx context.Context) {
 	if stopped := state.stoppedPrimary(s.Self); s.term == nil && (state.Open || stopped) && s.settings.URL != "" {
 		s.term, s.heard = newTerm(ctx, s, s.settings, state.ClusterState), time.Time{}
 		s.term.resumes = slices.Contains(s.inUse, s.settings.URL)
-		if s.term.stopped = stopped; !s.shared.Drained {
+		s.term.stopped = stopped
+		if !s.shared.Drained {
 			s.term.backlog = s.shared.CompleteUntil
 		}
 		go s.term.run()

@@ -147,7 +147,8 @@ const segmentSizeSQL = "pg_size_bytes(current_setting('wal_segment_size'))"
 func (t *term) shipping() (st ship.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if st = (ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)}); t.shipper != nil {
+	st = (ship.Status{Err: t.startErr, FailingSince: t.began, Lag: time.Since(t.began)})
+	if t.shipper != nil {
 		st = t.shipper.Status()
 	}
 	if !st.CaughtUp { // clients have been writing since the term began, and the shipper started later
@@ -185,7 +186,8 @@ func (t *term) describe(out *Status) {
 func (t *term) report(kind alarm.Kind, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.problems, kind); err != nil {
+	delete(t.problems, kind)
+	if err != nil {
 		t.problems[kind] = err.Error()
 	}
 	t.service.Wake()
@@ -263,7 +265,8 @@ type quorumWait struct {
 }
 
 func (w *quorumWait) observe(end, durable xlog.LSN, now time.Time) {
-	if w.behind = durable < end; !w.behind || w.covered.IsZero() {
+	w.behind = durable < end
+	if !w.behind || w.covered.IsZero() {
 		w.end, w.sampledAt, w.covered = end, now, now
 	} else if durable >= w.end {
 		w.end, w.sampledAt, w.covered = end, now, w.sampledAt

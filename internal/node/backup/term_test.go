@@ -27,7 +27,8 @@ func TestWaitForSlowStandbysIsNeverUnderstated(t *testing.T) {
 			t.Fatalf("at %d the quorum holds %d, but WAL waits since %v", now, durable, since)
 		}
 	}
-	if x.wait.observe(100, 100, at(101)); !x.WaitingSince().IsZero() {
+	x.wait.observe(100, 100, at(101))
+	if !x.WaitingSince().IsZero() {
 		t.Error("WAL waits after the standbys have caught up")
 	}
 }

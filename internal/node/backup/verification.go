@@ -37,7 +37,8 @@ func (t *term) keepVerifying(ctx context.Context, a *archive.Archive, shipper *s
 		err := t.verify(ctx, v)
 		retry.record(err != nil)
 		t.mu.Lock()
-		if t.verifications.running = ""; err == nil {
+		t.verifications.running = ""
+		if err == nil {
 			t.verifications.last = time.Now()
 		}
 		t.mu.Unlock()

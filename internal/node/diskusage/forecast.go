@@ -99,7 +99,8 @@ func (t trend) forecast(v Volume, wal int64) Volume {
 	if fills && t.days < 1 && days > alarmSlack*maxExtrapolation*t.days {
 		return v
 	}
-	if v.Growth = &t.growth; fills {
+	v.Growth = &t.growth
+	if fills {
 		v.DaysUntilFull = &days
 	}
 	return v

@@ -112,7 +112,8 @@ func (m *Monitor) update(now time.Time, found []measurement) {
 	var volumes []Volume
 	var warnings []string
 	for _, f := range found {
-		if m.histories[f.Name] = m.histories[f.Name].add(now, f.Size-f.Free, f.wal); cloning {
+		m.histories[f.Name] = m.histories[f.Name].add(now, f.Size-f.Free, f.wal)
+		if cloning {
 			delete(m.histories, f.Name)
 		}
 		if newBucket {

@@ -183,7 +183,8 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	for i, m := range s.Members {
 		l := answers[i]
 		if l == nil || l.Uptime != 0 && l.Uptime < startGrace {
-			if o.Silent = append(o.Silent, m.Node); m.Node == s.Primary {
+			o.Silent = append(o.Silent, m.Node)
+			if m.Node == s.Primary {
 				o.Silent = append(o.Silent, byPrimary)
 			}
 		}

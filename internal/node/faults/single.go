@@ -53,7 +53,8 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 		f.Severity, f.Meaning, f.Action = cmp.Or(a.severity, f.Severity), cmp.Or(a.meaning, f.Meaning), cmp.Or(a.action, f.Action)
 	}
 	if f.Kind == databases.AlarmExtensionMissing.String() && f.Node == s.Primary {
-		if f.Severity = notify.Critical; s.FailoverReady {
+		f.Severity = notify.Critical
+		if s.FailoverReady {
 			f.Action += " Until then, run `holdfast switchover`."
 		}
 	}
@@ -69,12 +70,14 @@ func fit(s api.Status, f notify.Fault) notify.Fault {
 		f.Action = "Get the primary working first, since archiving needs it. If this alarm then stays, fix the cause that its text names."
 	}
 	if f.Kind == alarm.MemberDown && f.Node == s.Primary && !oneCopy(s) {
-		if f.Meaning = writesStop; s.Paused {
+		f.Meaning = writesStop
+		if s.Paused {
 			f.Action = "Automatic failover is paused. Run `holdfast resume` to replace this primary, or start its agent."
 		}
 	}
 	r, _ := alarm.Lookup(f.Kind)
-	if f.Action += discardAdvice(s, r, f.Node); !r.AboutData {
+	f.Action += discardAdvice(s, r, f.Node)
+	if !r.AboutData {
 		f.Meaning = whereCommitsAre(s) + " " + f.Meaning
 	}
 	return f

@@ -89,7 +89,8 @@ func TestArchiveWithoutAPrimaryIsUnknown(t *testing.T) {
 	if got := s.Restore(); got.Answer != api.Unknown {
 		t.Errorf("an archive that was sound: %+v", got)
 	}
-	if s.Archive.Unrestorable = "damaged"; s.Restore().Answer != api.No {
+	s.Archive.Unrestorable = "damaged"
+	if s.Restore().Answer != api.No {
 		t.Errorf("a damaged archive: %+v", s.Restore())
 	}
 }
@@ -111,7 +112,8 @@ func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
 	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, newFault(unrestorable, "a", "a", "").Key) {
 		t.Errorf("a restore is %+v, and the notifier sees %+v", s.Restore(), o)
 	}
-	if s.Archive.Error = "access denied"; s.Restore() != (api.Verdict{Answer: api.No, Why: "access denied"}) {
+	s.Archive.Error = "access denied"
+	if s.Restore() != (api.Verdict{Answer: api.No, Why: "access denied"}) {
 		t.Errorf("a failing archive: %+v", s.Restore())
 	}
 }

@@ -85,7 +85,8 @@ func StopRemoved(ctx context.Context, o process.Options, cause error) error {
 	if self, _ := o.Config.Self(); self.Witness {
 		return err
 	}
-	if err = errors.Join(err, StopNow(ctx, o)); errors.Is(cause, process.ErrRemovedEarlier) {
+	err = errors.Join(err, StopNow(ctx, o))
+	if errors.Is(cause, process.ErrRemovedEarlier) {
 		return err // a supervisor's restarts must not repeat the hook
 	}
 	return errors.Join(err, runOfflineHook(ctx, o, ""))

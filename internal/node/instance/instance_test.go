@@ -64,7 +64,8 @@ func newNodes(t testing.TB) *nodes {
 		t.Skip(err)
 	}
 	n := &nodes{t: t, bin: bin, all: map[cluster.NodeID]*testNode{}}
-	if n.user = systemUser(); n.user == "" && os.Geteuid() == 0 {
+	n.user = systemUser()
+	if n.user == "" && os.Geteuid() == 0 {
 		t.Skip("needs a user postgres or nobody: Postgres does not run as root")
 	}
 	n.dir, err = os.MkdirTemp(instancetest.ScratchRoot(), "hfpgnode") // short: a socket's path has 107 bytes

@@ -49,7 +49,8 @@ func TestCreateStartStop(t *testing.T) {
 	}
 	var defaults string
 	const query = "SELECT concat_ws(' ', current_setting('wal_segment_size'), current_setting('max_wal_size'), lower('ÄЖ'), 'É' ILIKE 'é')"
-	if must(t, p.ask(t, query, &defaults)); defaults != "16MB 1GB äж t" {
+	must(t, p.ask(t, query, &defaults))
+	if defaults != "16MB 1GB äж t" {
 		t.Errorf("segment size, max_wal_size and case folding of a new cluster: %s", defaults)
 	}
 	p.begin(cluster.AllowClients{})
@@ -195,7 +196,8 @@ func TestDenial(t *testing.T) {
 	}
 	p.begin(cluster.AllowClients{}) // not for one that somebody else started
 	p.stop(t, false)
-	if p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} }); p.looks(t, "ours", func(v cluster.Postgres) bool { return v.Running && !v.Foreign }).AcceptsClients {
+	p.do(t, func(id uint64) cluster.Effect { return cluster.StartPrimary{ID: id} })
+	if p.looks(t, "ours", func(v cluster.Postgres) bool { return v.Running && !v.Foreign }).AcceptsClients {
 		t.Error("it came up with an open door")
 	}
 }

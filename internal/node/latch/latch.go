@@ -73,7 +73,8 @@ func (a *Alarm) sync() error {
 		return nil
 	}
 	text, err := os.ReadFile(a.path)
-	if a.absent = errors.Is(err, fs.ErrNotExist); err != nil && !a.absent {
+	a.absent = errors.Is(err, fs.ErrNotExist)
+	if err != nil && !a.absent {
 		return err // the alarm stays as it is
 	}
 	saved := strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })

@@ -42,7 +42,8 @@ func TestConfigInForce(t *testing.T) {
 		}
 	}
 	if os.Geteuid() == 0 {
-		if listenAsNobody(l); ConfigInForce(t.Context(), file) != nil {
+		listenAsNobody(l)
+		if ConfigInForce(t.Context(), file) != nil {
 			t.Error("root took a configuration from another user's socket")
 		}
 	}

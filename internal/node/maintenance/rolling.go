@@ -53,7 +53,8 @@ func (r RollingRestart) Run(ctx context.Context) error {
 		return err
 	}
 	for i, m := range plan {
-		if s, err = r.restart(ctx, m); ctx.Err() != nil {
+		s, err = r.restart(ctx, m)
+		if ctx.Err() != nil {
 			r.say("Interrupted at %s, which comes back by itself. Continue with `holdfast restart --rolling --pending`.", m.Node)
 			return ctx.Err()
 		} else if err != nil {

@@ -59,7 +59,8 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 		return fmt.Errorf("find the agent: %w", err)
 	default:
 		defer func() { _ = unix.Close(pidfd) }()
-		if StepDown(ctx, agent, progress); ctx.Err() != nil {
+		StepDown(ctx, agent, progress)
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		last, _ = agent.Status(ctx)
@@ -180,7 +181,8 @@ func drain(ctx context.Context, agent admin.Client) (last api.Status) {
 		if err != nil {
 			return err
 		}
-		if last = s; s.Open && member(s, s.Asked).InS {
+		last = s
+		if s.Open && member(s, s.Asked).InS {
 			return errors.New("still synchronous")
 		}
 		return nil

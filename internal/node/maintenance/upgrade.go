@@ -89,7 +89,8 @@ func (u Upgrade) Follow(ctx context.Context, since uint64) (api.Status, error) {
 		if step != told || busy {
 			changedAt = time.Now()
 		}
-		if told, detail = step, now; detail != "" && time.Since(toldAt) > 10*time.Second {
+		told, detail = step, now
+		if detail != "" && time.Since(toldAt) > 10*time.Second {
 			fmt.Fprintf(u.Progress, "    %s\n", detail)
 			toldAt = time.Now()
 		}

@@ -103,7 +103,8 @@ func (s *Syncer) Run(ctx context.Context) {
 		if m := s.proc.Roster.Current(); m.Version > 0 && m.Admits(s.proc.OwnHost().Identity) {
 			if slots := staleSlots(m, pg); pg.Running && (m.After(enforced) || len(slots) > 0) {
 				revokeErr := s.inst.RevokeReplication(ctx, slots)
-				if err = errors.Join(err, revokeErr); revokeErr == nil {
+				err = errors.Join(err, revokeErr)
+				if revokeErr == nil {
 					enforced = m
 				}
 			}

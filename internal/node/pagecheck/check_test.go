@@ -63,7 +63,8 @@ func TestScheduledCheckGivesWay(t *testing.T) {
 		State:      func() State { return State{Incarnation: 1, Running: true, End: 1 << 40} },
 		Report:     func(cluster.Pages) {},
 		Yield: func(context.Context) bool {
-			if reads++; reads == 1 {
+			reads++
+			if reads == 1 {
 				time.Sleep(firstChunk)
 				firstAt = time.Now()
 			} else if reads == 2 {

@@ -97,7 +97,8 @@ func TestJudge(t *testing.T) {
 		if got, _ := e.judge(0); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
-		if e.replicated = false; e.localProblem(0) != "" {
+		e.replicated = false
+		if e.localProblem(0) != "" {
 			t.Errorf("%s: a dropped relation counts as damaged", c.name)
 		}
 	}
@@ -222,7 +223,8 @@ func FuzzParseHint(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		if at, _ := parseHint(line); at.Fork != "" {
-			if at.Fork.ids(); !at.Fork.valid() || !filepath.IsLocal(string(at.Fork)) || at.Block%chunkBlocks != 0 {
+			at.Fork.ids()
+			if !at.Fork.valid() || !filepath.IsLocal(string(at.Fork)) || at.Block%chunkBlocks != 0 {
 				t.Errorf("got %v", at)
 			}
 		}

@@ -97,7 +97,8 @@ func (p *platform) followNotify(ctx context.Context, agent orchestrator.Control)
 		if err != nil {
 			problem = "cannot use the Secret in notify.existingSecret: " + err.Error()
 		}
-		if agent.Alarms().Set(orchestrator.AlarmNotifySecret, problem); !wait.Sleep(ctx, 5*time.Second) {
+		agent.Alarms().Set(orchestrator.AlarmNotifySecret, problem)
+		if !wait.Sleep(ctx, 5*time.Second) {
 			return
 		}
 	}

@@ -56,7 +56,8 @@ type peers struct {
 func loadPeers(file, self, ip string, log *slog.Logger) *peers {
 	p := &peers{self: self, log: log, lookup: net.DefaultResolver.LookupNetIP}
 	p.file.Path = file
-	if p.byName = p.file.Restore(log); p.byName == nil {
+	p.byName = p.file.Restore(log)
+	if p.byName == nil {
 		p.byName = map[string]peer{}
 	}
 	p.byName[self] = peer{IP: ip, Node: p.byName[self].Node}
@@ -150,7 +151,8 @@ func (p *peers) watch(ctx context.Context, pods dynamic.ResourceInterface, clust
 		if err != nil && !failing && ctx.Err() == nil {
 			p.log.Warn("cannot watch pods; finding them by their connections and DNS", "err", err)
 		}
-		if failing = err != nil; !wait.Sleep(ctx, time.Second) {
+		failing = err != nil
+		if !wait.Sleep(ctx, time.Second) {
 			return
 		}
 	}

@@ -68,7 +68,8 @@ func (p *platform) isSingle(ctx context.Context) (bool, error) {
 	for told := false; ; told = true {
 		each, cancel := context.WithTimeout(ctx, 5*time.Second)
 		service, err := p.api.services.Get(each, p.config.Cluster+"-rw", metav1.GetOptions{})
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return service.GetAnnotations()["holdfast/single"] == "true", nil
 		}
 		if !told {
@@ -226,7 +227,8 @@ func (p *platform) updateServices(ctx context.Context, agent orchestrator.Contro
 	if err := update("-rw", p.Name); err != nil {
 		return err
 	}
-	if p.routed.Store(true); !lead.Open {
+	p.routed.Store(true)
+	if !lead.Open {
 		return nil
 	}
 	if replicas := agent.Replicas(); len(replicas) > 0 {

@@ -293,7 +293,8 @@ func (h *Hub) poll(ctx context.Context) {
 		}
 		h.mu.Lock()
 		if !sameLogins(next, h.logins) {
-			if h.logins = next; next != nil {
+			h.logins = next
+			if next != nil {
 				h.notify()
 			}
 		}

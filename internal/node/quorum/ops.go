@@ -245,8 +245,11 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 		case err := <-answers:
 			if err != nil {
 				why = errors.Join(why, err)
-			} else if good++; 2*good > len(voters) {
-				return nil
+			} else {
+				good++
+				if 2*good > len(voters) {
+					return nil
+				}
 			}
 		case <-ctx.Done():
 			return errors.Join(why, context.Cause(ctx))

@@ -99,14 +99,16 @@ func TestRecoveryInterruptedAfterEveryStep(t *testing.T) {
 		var members cluster.Membership
 		withRecoverer(s, progress, func(a *Recoverer) {
 			provisional, err := a.Resume(a.proc.Ctx, 0)
-			if nodetest.Must(t, err); provisional != (standbys != nil) {
+			nodetest.Must(t, err)
+			if provisional != (standbys != nil) {
 				t.Fatalf("provisional: %t", provisional)
 			} else if provisional {
 				images = append(images, s.Record(change.CommitRecovery(cluster.Correct), a.do)...)
 			}
 			r, err := a.store.LoadLogged()
 			nodetest.Must(t, err)
-			if voter, members = r.Nodes[0].Voter, r.Membership; voter == nodetest.FormerVoter || len(members.Hosts) != 1 || r.Primary != last.Primary {
+			voter, members = r.Nodes[0].Voter, r.Membership
+			if voter == nodetest.FormerVoter || len(members.Hosts) != 1 || r.Primary != last.Primary {
 				t.Fatalf("recovered state %+v", r)
 			}
 		})

@@ -65,7 +65,8 @@ func (r *Runner) Role() Role {
 func (r *Runner) Observe(role Role, epoch uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.latest.Epoch = epoch; role != r.latest.Role {
+	r.latest.Epoch = epoch
+	if role != r.latest.Role {
 		r.latest.Role = role
 		r.stopPrimary()
 		r.schedule()
@@ -137,7 +138,8 @@ func (r *Runner) runLatest(ctx context.Context, previous Role) (role Role, ok bo
 	default:
 	}
 	e, hooks := r.latest, r.hooks
-	if e.Previous = previous; e.Role == Primary {
+	e.Previous = previous
+	if e.Role == Primary {
 		r.stopPrimary = cancel
 	}
 	r.mu.Unlock()

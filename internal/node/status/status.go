@@ -91,7 +91,8 @@ func (r *Reporter) Local() api.Local {
 	if r.Notifications != nil {
 		r.Notifications.describe(&l)
 	}
-	if l.PendingReload, l.PendingAgentRestart = r.sources.PendingEdits(); r.inst != nil {
+	l.PendingReload, l.PendingAgentRestart = r.sources.PendingEdits()
+	if r.inst != nil {
 		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
 		l.PostgresUpdate = r.sources.PostgresUpdate()
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
@@ -170,8 +171,11 @@ func (r *Reporter) ask(ctx context.Context, req Request) (cluster.Membership, []
 			var l api.Local
 			if m.Name == r.proc.Self {
 				l = r.Local()
-			} else if errs[i] = r.client.Post(ctx, m.Name, transport.PathStatus, req, &l); errs[i] != nil {
-				return
+			} else {
+				errs[i] = r.client.Post(ctx, m.Name, transport.PathStatus, req, &l)
+				if errs[i] != nil {
+					return
+				}
 			}
 			answers[i] = &l
 		})

@@ -129,7 +129,8 @@ func memberBox(s api.Status, m api.Member) box {
 	if m.LagBytes != nil && m.Unreplayed != nil {
 		b.Facts = append(b.Facts, "flush lag "+units.Bytes(*m.LagBytes)+", replay lag "+units.Bytes(*m.Unreplayed))
 	}
-	if b.Facts = append(b.Facts, cmp.Or(m.Postgres, m.Address)); m.Zone != "" {
+	b.Facts = append(b.Facts, cmp.Or(m.Postgres, m.Address))
+	if m.Zone != "" {
 		b.Facts = append(b.Facts, "zone "+m.Zone)
 	}
 	if kinds := s.AlarmKinds(m); len(kinds) > 0 {
@@ -165,7 +166,8 @@ func withCode(text string) template.HTML {
 	var b strings.Builder
 	parts := strings.Split(text, "`")
 	for i, part := range parts {
-		if part = template.HTMLEscapeString(part); i%2 == 1 && i+1 < len(parts) {
+		part = template.HTMLEscapeString(part)
+		if i%2 == 1 && i+1 < len(parts) {
 			part = "<code>" + part + "</code>"
 		}
 		b.WriteString(part)

@@ -57,7 +57,8 @@ func handler(path string, status func(context.Context) (api.Status, error)) http
 		for name, value := range map[string]string{"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": policy, "Cache-Control": "no-store", "Referrer-Policy": "no-referrer"} {
 			w.Header().Set(name, value)
 		}
-		if v.Live = true; err != nil {
+		v.Live = true
+		if err != nil {
 			v.Error = err.Error()
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}

@@ -362,7 +362,8 @@ func (s *Store) reopen() {
 		s.UseVoter(n, id)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.opening = false; s.running.Err() == nil {
+		s.opening = false
+		if s.running.Err() == nil {
 			s.reopen() // the ID or the timeouts may have changed meanwhile
 		}
 	})

@@ -90,7 +90,8 @@ func (p *Peers) SetPeers(addresses map[cluster.NodeID]string) {
 		}
 		k := &link{to: id, address: address, queue: make(chan []byte, queued), routes: routes{open: map[*routed]bool{}}}
 		k.ctx, k.end = context.WithCancel(p.ctx)
-		if p.links[id] = k; p.listen != nil {
+		p.links[id] = k
+		if p.listen != nil {
 			p.work.Go(func() { p.run(k) })
 		}
 	}

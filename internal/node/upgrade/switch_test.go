@@ -28,7 +28,8 @@ func TestReleaseSwitchInterruptedAfterEveryStep(t *testing.T) {
 	for _, crashed := range s.Record(change.SwitchRelease(cluster.Correct), x.do) {
 		s.Restore(crashed)
 		f, err := pgversion.Load(c)
-		if nodetest.Must(t, err); f.Release != r.Release { // the agent reads the cluster state again
+		nodetest.Must(t, err)
+		if f.Release != r.Release { // the agent reads the cluster state again
 			nodetest.MustRestart(t, SwitchRelease(t.Context(), &s.Options, ReleaseChange{State: r}))
 		}
 		s.Agent(func(a *nodetest.Parts) {

@@ -72,7 +72,8 @@ func (h host) tryPreload(ctx context.Context, cfg *pgx.ConnConfig, p preload) (s
 			return name + " is damaged", nil
 		}
 	}
-	if cfg.RuntimeParams[p.Setting] = p.Libraries; p.Database != "" {
+	cfg.RuntimeParams[p.Setting] = p.Libraries
+	if p.Database != "" {
 		cfg.Database = p.Database
 	}
 	cfg.RuntimeParams["application_name"] += ".preload" // the agent ends its own sessions in other databases

@@ -55,7 +55,8 @@ func TestFind(t *testing.T) {
 	var names []string
 	var repeatable, repeated []Change
 	for _, change := range findAfter(source, changesSQL) {
-		if names = append(names, change.String()); change.SQL != "" {
+		names = append(names, change.String())
+		if change.SQL != "" {
 			repeatable, repeated = append(repeatable, change), findAfter(target, change.SQL)
 		}
 	}

@@ -122,7 +122,8 @@ func (a *assembler) add(at LSN, data []byte) (n int, err error) {
 		if err := a.checkHeader(); err != nil {
 			return 0, err
 		}
-		if a.read += n; !a.headerOK {
+		a.read += n
+		if !a.headerOK {
 			return n, nil
 		}
 	}
@@ -131,7 +132,8 @@ func (a *assembler) add(at LSN, data []byte) (n int, err error) {
 	if len(a.raw) < a.keep {
 		a.raw = append(a.raw, body...)
 	}
-	if a.read += len(body); a.read == a.total {
+	a.read += len(body)
+	if a.read == a.total {
 		if checksum(a.crc, a.raw) != order.Uint32(a.raw[crcOffset:]) {
 			return 0, fmt.Errorf("record at %s has an incorrect checksum", a.start)
 		}
@@ -150,7 +152,8 @@ func (a *assembler) checkHeader() error {
 	if total < headerSize || total > maxRecord {
 		return fmt.Errorf("invalid record length %d at %s", total, a.start)
 	}
-	if a.total = int(total); len(a.raw) < headerSize {
+	a.total = int(total)
+	if len(a.raw) < headerSize {
 		return nil
 	}
 	if link := a.prevLink(); a.prev != 0 && link != a.prev || link >= a.start {

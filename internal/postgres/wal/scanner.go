@@ -49,7 +49,8 @@ func (s *Scanner) Scan(data []byte, visit func(Record)) error {
 			n = min(n, int(s.skipTo-s.pos))
 		case offset < header:
 			n = min(n, header-offset)
-			if s.page = append(s.page[:offset], data[:n]...); len(s.page) == header {
+			s.page = append(s.page[:offset], data[:n]...)
+			if len(s.page) == header {
 				err = s.enterPage()
 			}
 		default:

@@ -171,7 +171,8 @@ func (r Record) InPlaceTablespace(segmentSize LSN) (oid uint32, patches []wal.Pa
 		return 0, nil
 	}
 	location := r.payload()
-	if oid = location.uint32(); len(location) == 0 {
+	oid = location.uint32()
+	if len(location) == 0 {
 		return 0, nil
 	}
 	return oid, r.Patch(len(r.Body())-len(location), 0, segmentSize)

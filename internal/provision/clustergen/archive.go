@@ -37,7 +37,8 @@ const fullEvery = "7d"
 // archiveSection turns incremental backups and verification on, unless the user chose otherwise
 // or no member could decrypt.
 func archiveSection(a config.Archive) string {
-	if a.FullEvery = cmp.Or(a.FullEvery, fullEvery); a.FullEvery == "off" {
+	a.FullEvery = cmp.Or(a.FullEvery, fullEvery)
+	if a.FullEvery == "off" {
 		a.FullEvery = ""
 	}
 	switch {

@@ -25,7 +25,8 @@ func WithNotify(file string, text []byte, s notify.Settings) ([]byte, error) {
 		return nil, err
 	}
 	want := *old
-	if want.Notify = s; len(old.Differs(&want)) == 0 {
+	want.Notify = s
+	if len(old.Differs(&want)) == 0 {
 		return text, nil
 	}
 	edited := strings.TrimRight(strings.ReplaceAll(string(text), "\r\n", "\n"), "\n") + "\n"

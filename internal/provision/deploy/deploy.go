@@ -156,7 +156,8 @@ func (d *Deployment) loadNode(name string) (_ *node, err error) {
 	if n.config, err = config.ParseNode(file, n.yaml); err != nil {
 		return nil, err
 	}
-	if n.Member, _ = n.config.Self(); n.Name != name {
+	n.Member, _ = n.config.Self()
+	if n.Name != name {
 		return nil, n.config.At("node", fmt.Errorf("this is the directory of node %s", name))
 	}
 	if !unitDir.MatchString(n.config.Identity) {

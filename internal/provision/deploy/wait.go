@@ -37,7 +37,8 @@ func (d *Deployment) Wait(ctx context.Context) (Result, error) {
 			return Result{}, fmt.Errorf("%w while waiting for %s. The agents keep running. Check the firewalls between the hosts and `journalctl -u %s`, then run the command again",
 				context.Cause(ctx), waiting, d.nodes[0].unit())
 		case pending != "":
-			if notReady = time.Now(); err != nil {
+			notReady = time.Now()
+			if err != nil {
 				pending = "the agents to start"
 			}
 			if pending != waiting {

@@ -133,7 +133,8 @@ func (a *allocator) idleBackends() []*backend {
 }
 
 func (a *allocator) apply(g *group, given grant, now time.Time) {
-	if g.served = now; given.backend != nil {
+	g.served = now
+	if given.backend != nil {
 		given.backend.claimed = true
 	}
 	if given.reserved {

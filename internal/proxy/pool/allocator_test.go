@@ -123,7 +123,8 @@ func TestAllocatorChooses(t *testing.T) {
 		s, own := newScene(), &group{}
 		want := arrange(s, own, &group{})
 		w, got := s.wait(own, 0), grant{}
-		if s.dispatch(s.now); len(w.granted) > 0 {
+		s.dispatch(s.now)
+		if len(w.granted) > 0 {
 			got = <-w.granted
 		}
 		if got != want {

@@ -149,7 +149,8 @@ func (c *client) logIn(startup []byte) (err error) {
 	_, _ = rand.Read(key)
 	pid := noProcess | binary.BigEndian.Uint32(key)%noProcess
 	if b != nil {
-		if pid, b.announced = b.key.ProcessID, true; c.login == nil || b.login.options == c.options && b.login.began.After(c.login.began) {
+		pid, b.announced = b.key.ProcessID, true
+		if c.login == nil || b.login.options == c.options && b.login.began.After(c.login.began) {
 			c.login = b.login
 		}
 		b.idleSince = time.Now()
@@ -246,7 +247,8 @@ func (c *client) markWaiting() { c.queued.CompareAndSwap(0, time.Now().UnixNano(
 // endWait reports whether the client still wants the statement that it has a backend for.
 func (c *client) endWait() bool {
 	if waited := c.waiting(); waited > 0 {
-		if c.pool.waited.Add(int64(waited)); waited > briefWait && c.hasLeft() {
+		c.pool.waited.Add(int64(waited))
+		if waited > briefWait && c.hasLeft() {
 			c.end(nil)
 		}
 	}

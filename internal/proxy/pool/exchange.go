@@ -58,7 +58,8 @@ func (b *backend) collect(x *exchange) error {
 		}
 		x.results[x.next].rows = append(x.results[x.next].rows, values)
 	case kind == x.last:
-		if x.next++; x.next == len(x.results) {
+		x.next++
+		if x.next == len(x.results) {
 			b.exchange.Store(nil)
 			close(x.done)
 		}

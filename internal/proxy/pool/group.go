@@ -182,7 +182,8 @@ func (g *group) placesBehind(refusal *sqlError) int {
 func (g *group) noteRefusal(e *sqlError, since time.Time) error {
 	p, hopeless := g.pool, false
 	p.update(func() {
-		if hopeless = g.countBackends() == 0; e.Code == tooManyConnections {
+		hopeless = g.countBackends() == 0
+		if e.Code == tooManyConnections {
 			hopeless = g.placesBehind(e) == 0
 		}
 		if !hopeless && !e.isServerFull() { // the budget has shrunk for that

@@ -100,7 +100,8 @@ func (c *client) await(since time.Time, preparesOnly bool) (*backend, error) {
 			return c.redeem(given)
 		case <-c.ctx.Done():
 			left := false
-			if p.update(func() { left = p.dequeue(w) }); !left {
+			p.update(func() { left = p.dequeue(w) })
+			if !left {
 				p.revoke(c.group, <-w.granted)
 			}
 			return nil, context.Cause(c.ctx)
@@ -150,7 +151,8 @@ func (p *Pool) revoke(g *group, given grant) {
 func (c *client) redeem(given grant) (b *backend, err error) {
 	p, g, params := c.pool, c.group, c.params
 	if b = given.backend; b != nil {
-		if b.settle(); b.pinned || b.dead.Load() {
+		b.settle()
+		if b.pinned || b.dead.Load() {
 			p.revoke(g, given)
 			return nil, nil
 		}
@@ -220,7 +222,8 @@ func (p *Pool) put(b *backend) {
 
 // retire closes a claimed backend and reports true, unless its owner still needs it.
 func (p *Pool) retire(b *backend) bool {
-	if b.settle(); b.pinned || b.dead.Load() {
+	b.settle()
+	if b.pinned || b.dead.Load() {
 		p.put(b)
 		return false
 	}
@@ -322,7 +325,8 @@ func (c *client) leave() {
 		if c.group == nil {
 			return
 		}
-		if c.group.options[c.options]--; c.group.options[c.options] == 0 {
+		c.group.options[c.options]--
+		if c.group.options[c.options] == 0 {
 			delete(c.group.options, c.options)
 			delete(c.group.probing, c.options)
 		}

@@ -101,7 +101,8 @@ func (p *Pool) refused(name login, err error) {
 	if !listed && len(p.standing) >= maxRefusals && !r.lockout {
 		return
 	}
-	if p.standing[name] = r; old.text != r.text {
+	p.standing[name] = r
+	if old.text != r.text {
 		p.o.Log.Warn("a pooled login was refused", "reason", r.text)
 	}
 }
@@ -139,7 +140,8 @@ func (p *Pool) check() *Status {
 				c.group.starvedAt.Store(time.Now().UnixNano())
 			}
 		case waited > 0:
-			if s.Waiting++; waited > s.LongestWait {
+			s.Waiting++
+			if waited > s.LongestWait {
 				s.LongestWait, slowest = waited, c.group
 			}
 		}

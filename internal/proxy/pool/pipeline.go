@@ -39,7 +39,8 @@ func (l *ledger) undecided(kind byte, body []byte) bool {
 	if !ok || name == "" && kind != 'B' && kind != 'D' { // these replace the unnamed statement either way
 		return false
 	}
-	if l.dropsAllOwed = l.dropsAllOwed && slices.ContainsFunc(l.owed, func(d debt) bool { return d.dropsAll }); l.dropsAllOwed && !l.skipping {
+	l.dropsAllOwed = l.dropsAllOwed && slices.ContainsFunc(l.owed, func(d debt) bool { return d.dropsAll })
+	if l.dropsAllOwed && !l.skipping {
 		return true
 	}
 	if passedIn, listed := l.changing[name]; !listed || passedIn == l.batches { // a long pipeline is not searched for each message
@@ -114,8 +115,11 @@ func (l *ledger) undo(d debt, later []debt) {
 func (l *ledger) restoreUnnamed(was *dropped, later []debt) {
 	if i := slices.IndexFunc(later, func(d debt) bool { return d.unnamed != nil }); i >= 0 {
 		later[i].unnamed = was
-	} else if l.forget(""); was.statement != nil {
-		l.statements[""] = was.statement
+	} else {
+		l.forget("")
+		if was.statement != nil {
+			l.statements[""] = was.statement
+		}
 	}
 }
 

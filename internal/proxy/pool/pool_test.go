@@ -105,7 +105,8 @@ func TestLedgerKeepsTheClientUntilAllIsAnswered(t *testing.T) {
 	}
 	l.send(sync)
 	l.copying = true // so Postgres ignores that Sync
-	if l.send(&pgproto3.CopyData{}, &pgproto3.CopyDone{}, sync); !l.ready() {
+	l.send(&pgproto3.CopyData{}, &pgproto3.CopyDone{}, sync)
+	if !l.ready() {
 		t.Errorf("not released after a COPY: %+v", l)
 	}
 }
@@ -146,7 +147,8 @@ func FuzzClientInput(f *testing.F) {
 				return
 			}
 			l.request(kind, body, frame(kind, body))
-			if l.copying = len(body)%2 == 0; len(body)%3 == 0 {
+			l.copying = len(body)%2 == 0
+			if len(body)%3 == 0 {
 				l.answered('1')
 				l.description("tTn"[len(body)/3%3], body)
 				l.verified()

@@ -73,7 +73,8 @@ func (b *backend) describeLogin(params map[string]string) (usable, sessions int,
 	}
 	l := b.login
 	l.startup, l.initial, l.portable, l.maySetConfig = parseSettings(named.rows), settings{}, true, server.rows[0][1] == "t"
-	if l.role = l.startup["role"]; l.role == "none" || len(params) == 0 {
+	l.role = l.startup["role"]
+	if l.role == "none" || len(params) == 0 {
 		delete(l.startup, "role")
 	}
 	for _, row := range initial.rows {

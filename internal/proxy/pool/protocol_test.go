@@ -130,7 +130,8 @@ func (r *relayed) send(t *testing.T, message []byte, move bool) {
 	}
 	r.server.receive(c.ledger.request(kind, body, message))
 	for c.ledger.verifying {
-		if r.server.receive(c.ledger.verified()); c.ledger.verifying {
+		r.server.receive(c.ledger.verified())
+		if c.ledger.verifying {
 			await()
 		}
 	}

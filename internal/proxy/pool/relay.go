@@ -202,7 +202,8 @@ func (c *client) begin(preparesOnly bool) error {
 		c.requests.Reset(b.Conn)
 		c.unconfirmed = nil
 		moved := b.holder != c || c.last != b
-		if c.last = b; moved {
+		c.last = b
+		if moved {
 			err = b.prepareFor(c, false)
 		}
 		if err == nil && c.enter(b, moved) {
@@ -222,7 +223,8 @@ func (c *client) begin(preparesOnly bool) error {
 func (c *client) enter(b *backend, moved bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if b.user.Store(c); b.dead.Load() || c.ctx.Err() != nil {
+	b.user.Store(c)
+	if b.dead.Load() || c.ctx.Err() != nil {
 		return false
 	}
 	now := c.group.watch.current.Load()
@@ -271,7 +273,8 @@ func (c *client) answer(b *backend, kind byte, size int) error {
 	}
 	_, _ = c.out.Write(instead)
 	err := b.forward(c.out, size)
-	if c.mute = err != nil || fatal; fatal {
+	c.mute = err != nil || fatal
+	if fatal {
 		_ = c.out.Flush()
 		return io.EOF
 	}

@@ -116,7 +116,8 @@ func (b *backend) noteResidue(rows [][]string, pinned bool) error {
 			b.indelible = true
 		}
 	}
-	if b.pinned = pinned; len(questions) == 0 {
+	b.pinned = pinned
+	if len(questions) == 0 {
 		return nil
 	}
 	r := b.query(strings.Join(questions, " UNION ALL "))[0]
@@ -146,7 +147,8 @@ func (b *backend) handOver(c *client) (statements []string, short bool) {
 		}
 	default:
 		p.resets.Add(1)
-		if statements = append(statements, "DISCARD ALL"); b.inspected {
+		statements = append(statements, "DISCARD ALL")
+		if b.inspected {
 			wanted["seed"] = strconv.FormatFloat(2*rand.Float64()-1, 'f', -1, 64) // DISCARD ALL leaves that of random()
 		}
 		if b.inspected && b.cleanup != "" {

@@ -117,7 +117,8 @@ func sessionSQL(custom []string) string {
 func parseSettings(rows [][]string) settings {
 	s := settings{}
 	for _, row := range rows {
-		if s[unhex(row[0])] = unhex(row[1]); row[1] == notSet {
+		s[unhex(row[0])] = unhex(row[1])
+		if row[1] == notSet {
 			delete(s, unhex(row[0]))
 		}
 	}

@@ -113,7 +113,8 @@ func (s *Notifications) Run(ctx context.Context) {
 func (s *Notifications) Promoted(p failover.Promotion) {
 	s.update(func() {
 		change := primaryChange(p, s.Dir.Owner.Host)
-		if s.notifier.Tell(change, !p.Lossless); change.Planned != "" {
+		s.notifier.Tell(change, !p.Lossless)
+		if change.Planned != "" {
 			s.handoverAt = time.Now()
 		}
 	})
@@ -153,7 +154,8 @@ func (s *Notifications) HasTold(alarm string) bool {
 // FoundDamageAtStart tells only once, because a host that is refused tries again.
 func (s *Notifications) FoundDamageAtStart(cause error) {
 	var first bool
-	if s.update(func() { first = s.damageAt.IsZero() }); first {
+	s.update(func() { first = s.damageAt.IsZero() })
+	if first {
 		s.FoundDamage(cause)
 	}
 }
@@ -205,7 +207,8 @@ func (s *Notifications) situation() situation {
 		if role := fmt.Sprint(h.Role, h.Epoch); role != s.role {
 			s.role, s.roleSince = role, now
 		}
-		if s.writableSince = cmp.Or(s.writableSince, now); !h.Writable {
+		s.writableSince = cmp.Or(s.writableSince, now)
+		if !h.Writable {
 			s.writableSince = now
 		}
 		current.inRole, current.writable, current.noBucket = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact)
@@ -255,7 +258,8 @@ func (s *Notifications) publish(ctx context.Context) {
 		if s.pings { // the notifier's own answer is up to an observation old
 			r.self.PingWithheld = r.unhealthy()
 		}
-		if pause = ledgerPoll; !s.Joined() || gist(r.self) == gist(last) && time.Since(last.Time) < last.Period() {
+		pause = ledgerPoll
+		if !s.Joined() || gist(r.self) == gist(last) && time.Since(last.Time) < last.Period() {
 			continue
 		}
 		if write(ctx, r.self, replica.RequestTimeout) == nil {
@@ -317,7 +321,8 @@ func (s *Notifications) readRecords(ctx context.Context, known []peer, list bool
 // absorb trusts another host's clock only for the first record that it reads. The caller holds s.mu.
 func (s *Notifications) absorb(records []replica.Notifier, complete bool, now time.Time) {
 	before := s.others
-	if s.others = maps.Clone(before); complete || before == nil {
+	s.others = maps.Clone(before)
+	if complete || before == nil {
 		s.others = map[string]heardPeer{}
 	}
 	for _, r := range records {

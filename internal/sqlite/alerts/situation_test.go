@@ -52,7 +52,8 @@ func TestPrimaryThatDiesInABucketOutageIsTold(t *testing.T) {
 	if all := s.faults(); len(all) != 1 || all[0].Kind != replica.AlarmNoPrimary || all[0].Severity != notify.Critical {
 		t.Errorf("without requests for promises: %+v", all)
 	}
-	if s.asked = true; len(s.faults()) > 0 {
+	s.asked = true
+	if len(s.faults()) > 0 {
 		t.Errorf("while the primary asks: %+v", s.faults())
 	}
 }
@@ -77,7 +78,8 @@ func TestPingNeedsProof(t *testing.T) {
 		"a crash loop":           {func(s *situation) { s.writable = time.Second }, false},
 	} {
 		s := settled(replica.RolePrimary)
-		if c.change(&s); (s.unhealthy() == "") != c.ping {
+		c.change(&s)
+		if (s.unhealthy() == "") != c.ping {
 			t.Errorf("%s: %q", name, s.unhealthy())
 		}
 	}
@@ -121,7 +123,8 @@ func TestDeadHostsHaveNoTurnAndEndNoFault(t *testing.T) {
 		t.Errorf("with a primary: %+v", o)
 	}
 	cut := s
-	if cut.noBucket = time.Minute; len(cut.observation().Before) != 0 {
+	cut.noBucket = time.Minute
+	if len(cut.observation().Before) != 0 {
 		t.Error("a host without the bucket waits for its turn")
 	}
 	raised(replica.AlarmNoPrimary)(&s)
@@ -149,7 +152,8 @@ func TestReplacedPodIsNoLostStandby(t *testing.T) {
 // A host that has never reached the bucket is another node after each start.
 func TestBlindHostEndsNoFaultOfAnUnknownNode(t *testing.T) {
 	s := settled(replica.RoleStarting)
-	if s.health.Ready = false; s.observation().Only != s.self.Node {
+	s.health.Ready = false
+	if s.observation().Only != s.self.Node {
 		t.Errorf("it observes %+v", s.observation())
 	}
 }
@@ -199,7 +203,8 @@ func TestLagAfterAnOutageIsPartOfIt(t *testing.T) {
 func TestStallAfterAnOutageNeitherBeginsNorEnds(t *testing.T) {
 	s := settled(replica.RoleStandby)
 	raised(replica.AlarmStandby)(&s)
-	if s.resuming = true; len(s.faults()) != 0 || !slices.Contains(s.silent(), s.self.Node) {
+	s.resuming = true
+	if len(s.faults()) != 0 || !slices.Contains(s.silent(), s.self.Node) {
 		t.Errorf("it observes %+v", s.observation())
 	}
 }

@@ -139,7 +139,8 @@ func (s State) Amend(h *health.Health) {
 	} else if !s.started {
 		h.WaitingFor = "the application to start"
 	}
-	if h.Alarms = append(h.Alarms, s.Exits.Alarms()...); s.Silence != nil && !h.Looping {
+	h.Alarms = append(h.Alarms, s.Exits.Alarms()...)
+	if s.Silence != nil && !h.Looping {
 		h.Raise(replica.AlarmApplication, s.Silence)
 	}
 }

@@ -94,7 +94,8 @@ func (s *structure) readHeader() ([]byte, error) {
 	if _, err := s.file.ReadAt(header, 0); err != nil && info.Size() >= headerSize {
 		return nil, err
 	}
-	if s.size = be16(header[16:]); s.size == 1 {
+	s.size = be16(header[16:])
+	if s.size == 1 {
 		s.size = 1 << 16
 	}
 	s.usable = s.size - int(header[20])
@@ -155,7 +156,8 @@ func (s *structure) read(n uint32) ([]byte, error) {
 		for i := range count {
 			s.cached[slot+i] = n + i
 		}
-		if s.next = n + count; s.ctx.Err() != nil {
+		s.next = n + count
+		if s.ctx.Err() != nil {
 			return nil, s.ctx.Err()
 		}
 	}
@@ -230,7 +232,8 @@ func (s *structure) walk(t *tree, n uint32, depth int) error {
 		if table && t.started && (c.rowid < t.rowid || leaf && c.rowid == t.rowid) {
 			return corrupt("rowid %d on page %d is out of order", c.rowid, n)
 		}
-		if t.rowid, t.started = c.rowid, true; kind != interiorTable {
+		t.rowid, t.started = c.rowid, true
+		if kind != interiorTable {
 			if err := s.payload(c, n, t.schema); err != nil {
 				return err
 			}
@@ -244,7 +247,8 @@ func (s *structure) walk(t *tree, n uint32, depth int) error {
 
 // layout returns the cell pointers, and whether cells, free blocks and fragments exactly fill the content area.
 func (s *structure) layout(page, head []byte, leaf bool) (pointers []byte, ok bool) {
-	if pointers = head[12:]; leaf {
+	pointers = head[12:]
+	if leaf {
 		pointers = head[8:]
 	}
 	count, content := be16(head[3:]), (be16(head[5:])-1)&0xffff+1
@@ -290,7 +294,8 @@ func (s *structure) parseCell(b []byte, kind byte) (c cell, ok bool) {
 		c.child, at = be32(b), 4
 	}
 	first, n := varint(b[at:])
-	if at += n; n == 0 {
+	at += n
+	if n == 0 {
 		return c, false
 	}
 	switch kind {
@@ -299,7 +304,8 @@ func (s *structure) parseCell(b []byte, kind byte) (c cell, ok bool) {
 		return c, true
 	case leafTable:
 		rowid, n := varint(b[at:])
-		if c.rowid, at, most = int64(rowid), at+n, s.usable-35; n == 0 {
+		c.rowid, at, most = int64(rowid), at+n, s.usable-35
+		if n == 0 {
 			return c, false
 		}
 	}
@@ -309,14 +315,17 @@ func (s *structure) parseCell(b []byte, kind byte) (c cell, ok bool) {
 	c.payload = int(first)
 	local, pointer := c.payload, 0
 	if least := (s.usable-12)*32/255 - 23; local > most {
-		if local, pointer = least+(c.payload-least)%(s.usable-4), 4; local > most {
+		local, pointer = least+(c.payload-least)%(s.usable-4), 4
+		if local > most {
 			local = least
 		}
 	}
-	if c.size = max(4, at+local+pointer); c.size > len(b) {
+	c.size = max(4, at+local+pointer)
+	if c.size > len(b) {
 		return c, false
 	}
-	if c.local = b[at : at+local]; pointer > 0 {
+	c.local = b[at : at+local]
+	if pointer > 0 {
 		c.overflow = be32(b[at+local:])
 	}
 	return c, true
@@ -336,7 +345,8 @@ func (s *structure) payload(c cell, n uint32, schema bool) error {
 			if err != nil {
 				return err
 			}
-			if c.overflow = be32(page); uint64(len(s.record)) < wanted {
+			c.overflow = be32(page)
+			if uint64(len(s.record)) < wanted {
 				s.record = append(s.record, page[4:][:min(rest, s.usable-4)]...)
 			}
 		}
@@ -385,7 +395,8 @@ func varint(b []byte) (value uint64, n int) {
 		if i == 8 {
 			return value<<8 | uint64(c), 9
 		}
-		if value = value<<7 | uint64(c&0x7f); c < 0x80 {
+		value = value<<7 | uint64(c&0x7f)
+		if c < 0x80 {
 			return value, i + 1
 		}
 	}

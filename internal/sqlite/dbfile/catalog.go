@@ -144,7 +144,8 @@ func (d *DB) Shared() bool {
 // into the file, and deletes the journals that stayed behind under the old name.
 func (d *DB) Release() {
 	err := d.write(func() error { return d.exec("PRAGMA wal_checkpoint(TRUNCATE)") })
-	if d.Close(); err == nil && d.log != nil && isAt(d.log, d.path+"-wal") {
+	d.Close()
+	if err == nil && d.log != nil && isAt(d.log, d.path+"-wal") {
 		_ = os.Remove(d.path + "-wal")
 		_ = os.Remove(d.path + "-shm")
 	}

@@ -61,7 +61,8 @@ func TestCheckAgreesWithSQLite(t *testing.T) {
 		check(t, db.Close())
 		_, err = Check(t.Context(), path)
 		if verdict != "ok" && !strings.HasPrefix(verdict, "NULL value") && !strings.Contains(verdict, "not in PRIMARY KEY order") {
-			if found++; !errors.Is(err, ErrCorrupt) {
+			found++
+			if !errors.Is(err, ErrCorrupt) {
 				t.Errorf("byte %d: SQLite says %q %v, Check says %v", at, verdict, sqliteErr, err)
 			}
 		}
@@ -153,7 +154,8 @@ func TestOverwriteInvalidatesReaders(t *testing.T) {
 	reader.SetMaxOpenConns(1)
 	for _, next := range [][2]string{{"", "b, a"}, {"", "x, a, b"}, {"PRAGMA page_size=1024;", "b, x, a"}, {"CREATE TABLE u (x);", "a, b"}, {"", "b, a"}, {"", "a, b"}} {
 		var got string
-		if check(t, reader.QueryRowContext(t.Context(), "SELECT a || b FROM t").Scan(&got)); got != "ab" {
+		check(t, reader.QueryRowContext(t.Context(), "SELECT a || b FROM t").Scan(&got))
+		if got != "ab" {
 			t.Errorf("before %q: read %q", next, got)
 		}
 		check(t, c.Overwrite(version(next[0], next[1])))

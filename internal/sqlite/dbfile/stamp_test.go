@@ -36,7 +36,8 @@ func TestNewWALContinuesOnlyAnUnchangedFile(t *testing.T) {
 			check(t, err)
 			t.Cleanup(func() { _ = db.Close() })
 			_, err = db.ExecContext(t.Context(), statement)
-			if check(t, err); !staysOpen {
+			check(t, err)
+			if !staysOpen {
 				check(t, db.Close())
 			}
 		}
@@ -58,7 +59,8 @@ func TestNewWALContinuesOnlyAnUnchangedFile(t *testing.T) {
 			check(t, err)
 			d.Close()
 			stamp, end, err := EmptyWAL(d.path)
-			if check(t, err); end != want || len(read(t, d.path+"-wal")) > 0 {
+			check(t, err)
+			if end != want || len(read(t, d.path+"-wal")) > 0 {
 				t.Fatalf("the WAL was emptied at %v, and ended at %v", end, want)
 			}
 			c.meanwhile(t, d.path)
@@ -82,7 +84,8 @@ func TestOnlyACheckpointedWALIsEmptied(t *testing.T) {
 	} {
 		d := withWAL(t, statements)
 		before := read(t, d.path)
-		if d.Close(); !FullyCheckpointed(d.path) {
+		d.Close()
+		if !FullyCheckpointed(d.path) {
 			t.Errorf("%s: the file lacks a commit after its checkpoint", statements)
 		}
 		check(t, os.WriteFile(d.path, before, 0o600))

@@ -48,7 +48,8 @@ func (d *DB) CheckOverwritten() {
 	if idle && err == nil && last.info != nil && state == last.state && info.Size() == last.info.Size() && info.ModTime().Equal(last.info.ModTime()) {
 		return
 	}
-	if d.last.info = nil; !idle || err != nil {
+	d.last.info = nil
+	if !idle || err != nil {
 		return
 	}
 	sum := crc32.New(castagnoli)
@@ -56,7 +57,8 @@ func (d *DB) CheckOverwritten() {
 	if after, idle := d.checkpointState(); err != nil || !idle || after != state {
 		return
 	}
-	if d.last = (fingerprint{state, info, sum.Sum32()}); last.info != nil && state == last.state && (last.sum != d.last.sum || last.info.Size() != info.Size()) {
+	d.last = (fingerprint{state, info, sum.Sum32()})
+	if last.info != nil && state == last.state && (last.sum != d.last.sum || last.info.Size() != info.Size()) {
 		d.overwritten.Store(true)
 	}
 }
@@ -135,7 +137,8 @@ func (d *DB) ExclusiveLocker() int {
 	}
 	pid := look()
 	for i := 0; pid != 0 && i < lockRereads; i++ {
-		if time.Sleep(5 * time.Millisecond); look() != pid {
+		time.Sleep(5 * time.Millisecond)
+		if look() != pid {
 			return 0
 		}
 	}
@@ -160,7 +163,8 @@ func exclusiveLocker(table string, database, index uint64, self int) int {
 	}
 	each(func(pid int, dev, ino, _ string) {
 		if ino == strconv.FormatUint(index, 10) {
-			if normal[pid] = true; pid == self {
+			normal[pid] = true
+			if pid == self {
 				device = dev
 			}
 		}

@@ -38,7 +38,8 @@ func TestPrimaryWithoutALeaseIsNeverReplaced(t *testing.T) {
 	for _, r := range []Report{{Stamp: "a"}, {Stamp: "a", Stopped: true, Complete: true}} {
 		w := Watch{Lease: MinLease}
 		for now := time.Second; now < time.Hour; now += time.Second {
-			if w.Saw(Sighting{Writer: r}, now); w.Advice(now) != Follow {
+			w.Saw(Sighting{Writer: r}, now)
+			if w.Advice(now) != Follow {
 				t.Fatalf("%+v: advice %d", r, w.Advice(now))
 			}
 		}
@@ -72,7 +73,8 @@ func TestTimeUntilAClaim(t *testing.T) {
 			if now >= c.blindFrom && now < c.blindUntil {
 				continue
 			}
-			if w.Saw(Sighting{Writer: Report{Stamp: "a", Lease: MinLease, Recent: true}}, now); w.Advice(now) == Probe {
+			w.Saw(Sighting{Writer: Report{Stamp: "a", Lease: MinLease, Recent: true}}, now)
+			if w.Advice(now) == Probe {
 				w.Probed(true, now, now)
 			}
 			if w.Advice(now) == Claim {

@@ -100,7 +100,8 @@ func Start(s Spec) (*Application, error) {
 	cmd.ExtraFiles, cmd.SysProcAttr, cmd.WaitDelay = []*os.File{ordersIn, eventsOut, s.Lock}, &syscall.SysProcAttr{Setsid: true}, time.Second
 	a := &Application{orders: orders, exited: make(chan struct{}), drained: make(chan struct{})}
 	err = a.startGuard(cmd, s.Admit)
-	if _ = eventsOut.Close(); err != nil {
+	_ = eventsOut.Close()
+	if err != nil {
 		return nil, errors.Join(err, orders.Close(), events.Close())
 	}
 	a.guard.PID = cmd.Process.Pid

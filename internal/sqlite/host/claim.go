@@ -89,7 +89,8 @@ func (n *Host) ClaimAfterStop(ctx context.Context, h replica.History, database s
 	n.Claims++
 	release := n.Replica.HoldClaim(ctx, e)
 	return e, func() {
-		if release(); !e.Started.IsZero() {
+		release()
+		if !e.Started.IsZero() {
 			return
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), replica.RequestTimeout)

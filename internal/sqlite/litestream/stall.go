@@ -40,7 +40,8 @@ func (w *StallWatch) WaitingFor(now time.Time) time.Duration {
 }
 
 func (w *StallWatch) Began(now time.Time) {
-	if w.request = now; !w.Waiting() {
+	w.request = now
+	if !w.Waiting() {
 		w.since, w.progress = now, now
 	}
 }
@@ -55,7 +56,8 @@ func (w *StallWatch) Progressed(now time.Time) {
 // the look before too. That counts as progress: a new process would need more of them.
 func (w *StallWatch) Starved(blocked bool, now time.Time) bool {
 	starved := blocked && w.blocked
-	if w.blocked = blocked; starved {
+	w.blocked = blocked
+	if starved {
 		w.Progressed(now)
 	}
 	return starved
@@ -112,7 +114,8 @@ func (w *StallWatch) Stalled(now time.Time, size int64) time.Duration {
 		limit = (StallLimit + time.Duration(min(max(size, 0)>>20, 16))*time.Second) << min(w.restarts, 6)
 	}
 	if w.recovered.After(from) {
-		if from = w.recovered; w.request.Before(w.recovered) { // TCP would retransmit only after about as long as the outage
+		from = w.recovered
+		if w.request.Before(w.recovered) { // TCP would retransmit only after about as long as the outage
 			limit = time.Second / 2
 		}
 	}
@@ -160,7 +163,8 @@ func (w *CompactionWatch) Observe(files []replica.File, snapshots time.Duration,
 		default:
 			o = overdue{last[l.level], now.Truncate(l.period).Add(l.period)} // Litestream's schedule
 		}
-		if behind[l.level] = o; now.Sub(o.due) > allowance && now.Sub(starved) > StallLimit {
+		behind[l.level] = o
+		if now.Sub(o.due) > allowance && now.Sub(starved) > StallLimit {
 			w.behind, w.restarts = nil, w.restarts+1
 			return l.level
 		}

@@ -50,7 +50,8 @@ func TestStarvedLitestreamIsLeftAlone(t *testing.T) {
 		for w.Began(start); at < 5*time.Minute && w.Stalled(start.Add(at), 100) == 0; {
 			at += (250 * time.Millisecond)
 			now := start.Add(at)
-			if w.Starved(at <= time.Minute && at%(n*(250*time.Millisecond)) == 0, now); w.NeedsProbe(now) {
+			w.Starved(at <= time.Minute && at%(n*(250*time.Millisecond)) == 0, now)
+			if w.NeedsProbe(now) {
 				w.Probed(true, now, now)
 			}
 		}

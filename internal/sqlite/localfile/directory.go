@@ -30,7 +30,8 @@ func (d *Directory) Create() (undo func()) {
 	_ = os.Mkdir(hidden, 0o700)
 	return func() {
 		_ = os.Remove(filepath.Join(hidden, layout.MembersDir))
-		if _ = os.Remove(hidden); created {
+		_ = os.Remove(hidden)
+		if created {
 			_ = os.Remove(d.root)
 		}
 	}

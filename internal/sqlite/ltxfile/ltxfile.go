@@ -36,7 +36,8 @@ func Read(r io.Reader, first, last uint64, visit Visitor) (h ltx.Header, err err
 		if pgno <= previous || pgno > h.Commit {
 			return fmt.Errorf("page %d is out of order", pgno)
 		}
-		if previous, pages = pgno, pages+1; visit != nil {
+		previous, pages = pgno, pages+1
+		if visit != nil {
 			visitErr = visit(&h, pgno, page)
 		}
 		return visitErr

@@ -38,7 +38,8 @@ func TestAdmit(t *testing.T) {
 			Marker: dbfile.Marker{Database: "db", Epoch: 2, Revision: 5}, WAL: wal, Uploaded: wal, Node: "a",
 			Current: &replica.Epoch{Database: "db", Number: 2, Owner: replica.Owner{Node: "a"}}, Beat: replica.Heartbeat{State: replica.Running, Revision: 5},
 		}
-		if c.change(&e); Admit(e) != c.want {
+		c.change(&e)
+		if Admit(e) != c.want {
 			t.Errorf("%s: verdict %d, want %d", name, Admit(e), c.want)
 		}
 	}

@@ -68,7 +68,8 @@ func (p *Primary) stageStamped(e *replica.Epoch, stamp dbfile.Stamp, changed []u
 // StoreLink does nothing once it has succeeded.
 func (m *Monitor) StoreLink(ctx context.Context) error {
 	var l *link
-	if m.update(func() { l = m.link }); l == nil {
+	m.update(func() { l = m.link })
+	if l == nil {
 		return nil
 	}
 	ctx, cancel := m.connected(ctx)
@@ -98,7 +99,8 @@ func (m *Monitor) copyBases(ctx context.Context) {
 	}
 	for pause, backoff := time.Duration(0), time.Second; m.isLinked() && wait.Sleep(ctx, pause); {
 		listed, all := m.files.recorded(), m.withStreams()
-		if pause = replica.ClaimPoll; !listed || slices.ContainsFunc(all, unconfirmed) {
+		pause = replica.ClaimPoll
+		if !listed || slices.ContainsFunc(all, unconfirmed) {
 			continue
 		}
 		err := copyEach(ctx, all)

@@ -56,7 +56,8 @@ func (s *fileSet) survey(now time.Time) (entries []dbfile.Entry, through time.Ti
 	through, idle = now, true
 	known := map[string]dbfile.Entry{}
 	for _, e := range s.saved {
-		if known[e.Name] = e; s.waiting[e.Name].cause != nil {
+		known[e.Name] = e
+		if s.waiting[e.Name].cause != nil {
 			return nil, time.Time{}, false
 		}
 	}
@@ -127,7 +128,8 @@ func (s *fileSet) record() {
 	}
 	s.update(func() {
 		if due {
-			if s.saveErr = err; err == nil {
+			s.saveErr = err
+			if err == nil {
 				s.saved, s.savedAt, changed = entries, time.Now(), false
 			}
 		}
@@ -135,7 +137,8 @@ func (s *fileSet) record() {
 			s.extend(through)
 		}
 		first := s.through.IsZero()
-		if s.confirm(uploaded); first && !s.through.IsZero() {
+		s.confirm(uploaded)
+		if first && !s.through.IsZero() {
 			m.beatNow.Send()
 		}
 		s.idle = idle && !changed && len(s.cuts) == 0
@@ -190,7 +193,8 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 	var lag time.Duration
 	var cause error
 	s.update(func() {
-		if h.Ready, cause = h.Ready && !s.through.IsZero(), s.saveErr; !s.idle || now.Sub(s.through) > time.Second {
+		h.Ready, cause = h.Ready && !s.through.IsZero(), s.saveErr
+		if !s.idle || now.Sub(s.through) > time.Second {
 			lag = now.Sub(cmp.Or(s.through, s.began))
 		}
 		for name, file := range s.waiting {
@@ -205,14 +209,16 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 		own := f.current.Load().healthAt(now)
 		h.Ready = h.Ready && own.Ready
 		for _, a := range own.Alarms {
-			if a.Message = f.name + ": " + a.Message; a.Name == replica.AlarmLag {
+			a.Message = f.name + ": " + a.Message
+			if a.Name == replica.AlarmLag {
 				lagging = a.Message
 			} else if !h.Has(a.Name) {
 				h.Alarms = append(h.Alarms, a)
 			}
 		}
 	}
-	if h.Lag = lag.Seconds(); lag <= s.monitor.p.MaxLag {
+	h.Lag = lag.Seconds()
+	if lag <= s.monitor.p.MaxLag {
 		return
 	}
 	if lagging != "" {

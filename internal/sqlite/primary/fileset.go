@@ -192,7 +192,8 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 		}
 		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errors.New("it is being opened"))}
 		settling := kind == scanRoutine && known[name].Name == "" && began.Sub(file.since) < maxSettle && writtenLately(filepath.Join(root, name))
-		if s.update(func() { s.waiting[name], waiting[name] = file, file }); err == nil && !settling {
+		s.update(func() { s.waiting[name], waiting[name] = file, file })
+		if err == nil && !settling {
 			starts.Go(func() { s.adopt(ctx, name, known[name], kind) })
 		}
 	}
@@ -272,16 +273,20 @@ func (s *fileSet) checkMembers(kind scanKind) {
 		s.update(func() {
 			if !errors.Is(err, dbfile.ErrReplaced) && !f.suspended {
 				f.lost = time.Time{}
-			} else if f.lost = cmp.Or(f.lost, time.Now()); present {
-				replaced = append(replaced, f)
 			} else {
-				missing = append(missing, f)
+				f.lost = cmp.Or(f.lost, time.Now())
+				if present {
+					replaced = append(replaced, f)
+				} else {
+					missing = append(missing, f)
+				}
 			}
 		})
 	}
 	for _, f := range replaced {
 		if err := s.checkReplacement(f, members, kind == scanLast); err != nil {
-			if fault = err; f.suspended {
+			fault = err
+			if f.suspended {
 				s.update(func() { s.fault, failed = cmp.Or(s.fault, err), true })
 			}
 		}
@@ -294,7 +299,8 @@ func (s *fileSet) checkMembers(kind scanKind) {
 			fault = fmt.Errorf("%s was renamed to %s and opened without its WAL, so it counts as %w", f.Path, name, dbfile.ErrReplaced)
 			s.update(func() { s.fault = fault })
 		} else if fault == nil && !failed && (kind == scanLast || time.Since(f.lost) > deleteAfter) {
-			if f.halt(); f.DB.Shared() {
+			f.halt()
+			if f.DB.Shared() {
 				s.update(func() { s.fault, failed = err, true })
 			} else {
 				s.drop(f)
@@ -324,7 +330,8 @@ func (s *fileSet) checkReplacement(f *member, members []*member, final bool) err
 		return lost
 	}
 	f.halt() // Litestream has the file open too
-	if s.update(func() { f.suspended = true }); f.DB.Shared() {
+	s.update(func() { f.suspended = true })
+	if f.DB.Shared() {
 		return lost
 	}
 	if !unfinished {

@@ -169,13 +169,15 @@ func (f *member) halt() {
 	}
 	f.busy.Lock()
 	defer f.busy.Unlock()
-	if f.killLitestream(); f.monitor != nil {
+	f.killLitestream()
+	if f.monitor != nil {
 		f.monitor.stop()
 	}
 }
 
 func (f *member) shut() {
-	if f.halt(); f.writer != nil {
+	f.halt()
+	if f.writer != nil {
 		f.writer.Close()
 	}
 	f.Dir.Close()

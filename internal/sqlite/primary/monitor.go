@@ -251,7 +251,8 @@ func (m *Monitor) watchClaims(ctx context.Context) {
 // checkedClaims records the outcome of a look for claims.
 func (m *Monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began time.Time, err error) {
 	m.update(func() {
-		if m.claimErr = err; err == nil {
+		m.claimErr = err
+		if err == nil {
 			m.confirmed = routine.Later(m.confirmed, began)
 		}
 	})
@@ -282,14 +283,16 @@ func (m *Monitor) sendHeartbeats(ctx context.Context) {
 		case <-overdue:
 			pause = 0
 		case err := <-done:
-			if pause = m.timing.Heartbeat - time.Since(began); err != nil {
+			pause = m.timing.Heartbeat - time.Since(began)
+			if err != nil {
 				pause = replica.ClaimPoll
 			}
 		}
 	}
 	// A request that is cancelled at once could land after the final heartbeat.
 	var final bool
-	if m.update(func() { final = m.state != replica.Running }); m.p.Lease.Err() != nil && !final {
+	m.update(func() { final = m.state != replica.Running })
+	if m.p.Lease.Err() != nil && !final {
 		abort() // none follows, and the host must be quick to resume
 	} else if m.p.FenceAfter > 0 {
 		defer time.AfterFunc(failover.RequestLimit(m.p.keeper.Lease), abort).Stop()
@@ -402,7 +405,8 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 		case m.txid == 0:
 			cause = errors.New("the first snapshot is still being uploaded and verified")
 		}
-		if cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause); m.locked {
+		cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause)
+		if m.locked {
 			cause = errors.New("Litestream's restart waits for a write transaction to end") //nolint:staticcheck // a name
 		}
 		h.Raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cause))

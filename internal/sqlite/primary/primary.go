@@ -225,7 +225,8 @@ func (p *Primary) begin(ctx context.Context, t Tenure) error {
 	}
 	p.wasLocked = slices.ContainsFunc(t.previous.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmWriteLock })
 	m := newMonitor(p, t.Epoch, t.txid, t.previous.Verified)
-	if m.probation = t.Probation; m.files != nil {
+	m.probation = t.Probation
+	if m.files != nil {
 		m.files.previous, m.files.previousThrough, m.files.bases = t.previous.Streams, t.previous.Through, t.Bases
 	}
 	m.buildOn(t.Bases[""])
@@ -322,7 +323,8 @@ func (p *Primary) startApplication() error {
 	if p.Exec == "" {
 		return nil
 	}
-	if p.Lease.Check(); p.Lease.Err() != nil {
+	p.Lease.Check()
+	if p.Lease.Err() != nil {
 		return p.leaseEnded()
 	}
 	app, err := p.writer.Spawn()

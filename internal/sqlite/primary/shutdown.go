@@ -293,7 +293,8 @@ func (p *Primary) awaitUploads(ctx context.Context, patience time.Duration) erro
 			}
 		}
 		if damage != nil {
-			if m.ReportDamage(damage); p.repaired.After(began) || p.repair() != nil {
+			m.ReportDamage(damage)
+			if p.repaired.After(began) || p.repair() != nil {
 				return damage
 			}
 		}

@@ -129,11 +129,13 @@ func (m *Monitor) fullHealth() health.Health {
 	h := m.health()
 	r, view := m.assessHosts()
 	h.Synchronous = m.p.sender.HasCurrentStandby()
-	if h.Standbys = view; !m.p.Automatic {
+	h.Standbys = view
+	if !m.p.Automatic {
 		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
 		return h
 	}
-	if h.FailoverReady, h.FailoverReason = r.Ready, r.Reason; r.Alarm {
+	h.FailoverReady, h.FailoverReason = r.Ready, r.Reason
+	if r.Alarm {
 		h.Raise(replica.AlarmFailover, errors.New(r.Reason))
 	}
 	if h.Looping {

@@ -26,8 +26,10 @@ func (p *Primary) PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) boo
 		return err == nil && last >= txid && wal.Includes(end) && !p.WasOverwritten()
 	}
 	pinned := p.pinStamped(e, txid) || continuous() && p.DB.Retain(e.Database, e.Number) == nil
-	if beforeResume(); pinned && continuous() && (last == txid || layout.Exists(p.Dir.StagedFile(e.Number, txid+1))) {
-		if p.pinnedAt = last; last == txid {
+	beforeResume()
+	if pinned && continuous() && (last == txid || layout.Exists(p.Dir.StagedFile(e.Number, txid+1))) {
+		p.pinnedAt = last
+		if last == txid {
 			p.resumedAt = end
 		}
 		return true
@@ -156,7 +158,8 @@ func (p *Primary) tryRepair() <-chan time.Time {
 // repair replaces a damaged epoch with a new one, which begins with a snapshot of the local file.
 func (p *Primary) repair() error {
 	var damage error
-	if p.monitor.update(func() { damage = p.monitor.damage }); damage == nil {
+	p.monitor.update(func() { damage = p.monitor.damage })
+	if damage == nil {
 		return nil
 	}
 	p.Log.Warn("replica is damaged, starting a new epoch", "error", damage)
@@ -196,7 +199,8 @@ func (p *Primary) checkOverwritten() {
 
 // watchOverwrite has Litestream stopped after a copy over the open file. Its next snapshot would put that into the replica.
 func (m *Monitor) watchOverwrite() {
-	if m.p.checkOverwritten(); m.p.DB.Overwritten() {
+	m.p.checkOverwritten()
+	if m.p.DB.Overwritten() {
 		routine.Offer(m.stalled, dbfile.ErrReplaced)
 	}
 }

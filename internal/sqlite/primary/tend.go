@@ -34,7 +34,8 @@ func (m *Monitor) tendDatabase() {
 	var salt uint64
 	m.update(func() {
 		m.usage.sealReader = sealReader
-		if m.schemaErr = nil; errors.Is(err, dbfile.ErrCorrupt) {
+		m.schemaErr = nil
+		if errors.Is(err, dbfile.ErrCorrupt) {
 			m.schemaErr = err
 		}
 		m.usage.observeLocker(locker, time.Now())

@@ -74,7 +74,8 @@ func (m *Monitor) upload(ctx context.Context) {
 			u.due = true
 		case <-retry:
 		case r := <-u.synced:
-			if u.finish(r); r.err != nil {
+			u.finish(r)
+			if r.err != nil {
 				retry = time.After(time.Until(u.retry))
 			}
 		case <-u.staged:
@@ -102,7 +103,8 @@ func (u *uploader) start(ctx context.Context) {
 		return
 	}
 	mayCheckpoint := !stopping && now.Sub(u.last) >= idleSync // a checkpoint commits, and a stop may have had its last upload
-	if u.due = false; idle && !u.stall.Waiting() && !mayCheckpoint {
+	u.due = false
+	if idle && !u.stall.Waiting() && !mayCheckpoint {
 		return
 	}
 	u.busy, u.last = true, now
@@ -134,8 +136,10 @@ func (u *uploader) finish(r syncResult) {
 		leftOut = r.err == nil && u.walErr == nil && u.txid >= u.uploaded && u.tracker.lag(r.began) > 0
 	})
 	// Litestream passes on the text of the AWS SDK's error.
-	if u.refused = r.err != nil && strings.Contains(r.err.Error(), "https response error StatusCode: 4"); r.err != nil {
-		if u.due, u.retry = true, time.Now().Add(time.Second); errors.Is(r.err, litestream.ErrNoAnswer) {
+	u.refused = r.err != nil && strings.Contains(r.err.Error(), "https response error StatusCode: 4")
+	if r.err != nil {
+		u.due, u.retry = true, time.Now().Add(time.Second)
+		if errors.Is(r.err, litestream.ErrNoAnswer) {
 			u.retry = time.Now().Add(samplePeriod / 2)
 		}
 		return

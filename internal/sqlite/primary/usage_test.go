@@ -27,7 +27,8 @@ func TestASlowDiskIsNoLockHolder(t *testing.T) {
 			u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, c.waits && u.writerIsQuiet(), began.Add(d))
 		}
 		var h health.Health
-		if u.raise(&h, began.Add(c.asked)); h.Has(replica.AlarmWriteLock) != c.want {
+		u.raise(&h, began.Add(c.asked))
+		if h.Has(replica.AlarmWriteLock) != c.want {
 			t.Errorf("%s: %v", name, h.Alarms)
 		}
 	}

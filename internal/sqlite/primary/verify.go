@@ -65,7 +65,8 @@ func (m *Monitor) verifyNext(ctx context.Context) bool {
 				m.tracker.confirm(dbfile.PositionOf(headers[i]))
 			}
 		}
-		if m.verifyErr = err; errors.Is(err, bucket.ErrNotFound) && m.txid >= uploaded {
+		m.verifyErr = err
+		if errors.Is(err, bucket.ErrNotFound) && m.txid >= uploaded {
 			m.verifyErr = nil
 		} else if errors.Is(err, bucket.ErrNotFound) {
 			m.auditNow.Send()
@@ -122,7 +123,8 @@ func (m *Monitor) audit(ctx context.Context) {
 		reached, audited, lost := max(m.txid, m.uploaded), m.audited, errors.Is(m.verifyErr, bucket.ErrNotFound)
 		skip := m.txid == 0 && !lost || m.damage != nil // verifyUploads reads the first file
 		m.mu.Unlock()
-		if pause = m.timing.Audit; skip {
+		pause = m.timing.Audit
+		if skip {
 			continue
 		}
 		depth := replica.Routine
@@ -140,7 +142,8 @@ func (m *Monitor) audit(ctx context.Context) {
 		var starved time.Time
 		m.update(func() {
 			starved = m.starved
-			if m.audited = true; lost { // compaction has replaced the increments
+			m.audited = true
+			if lost { // compaction has replaced the increments
 				m.txid = max(m.txid, result.TXID-1)
 			}
 		})
@@ -198,7 +201,8 @@ func (m *Monitor) checkSnapshot(ctx context.Context, f replica.File, read func(l
 	}
 	checked := local == nil || errors.Is(local, dbfile.ErrCorrupt)
 	m.update(func() {
-		if m.inspected = time.Now(); checked {
+		m.inspected = time.Now()
+		if checked {
 			m.corruption = local
 		}
 	})
@@ -215,7 +219,8 @@ func (m *Monitor) prune(ctx context.Context) {
 			continue
 		}
 		deleted, err := m.p.Replica.Prune(ctx, m.Epoch, time.Now().Add(-m.p.Retention))
-		if pause = prunePeriod; len(deleted) > 0 {
+		pause = prunePeriod
+		if len(deleted) > 0 {
 			m.p.Log.Info("deleted expired epochs", "epochs", deleted)
 		}
 		if err == nil {

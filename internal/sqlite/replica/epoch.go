@@ -89,7 +89,8 @@ func Open(ctx context.Context, o bucket.Options) (*Replica, error) {
 		return nil, err
 	}
 	r := New(b)
-	if r.directory = o.Directory() != ""; r.directory {
+	r.directory = o.Directory() != ""
+	if r.directory {
 		r.Bucket = b // file operations cannot be interrupted
 	}
 	return r, nil
@@ -239,7 +240,8 @@ func (r *Replica) history(ctx context.Context) (h History, err error) {
 	}
 	plain, err := r.Files(ctx, 0)
 	if err == nil && len(plain) > 0 {
-		if h.Current, err = r.Epoch(ctx, 0); h.Newest == nil {
+		h.Current, err = r.Epoch(ctx, 0)
+		if h.Newest == nil {
 			h.Newest = h.Current
 		}
 	}

@@ -279,7 +279,8 @@ func (r *Replica) awaitReport(ctx context.Context, old Report) (Sighting, error)
 		if len(next) == 0 || next[0].ID == old.ID {
 			continue
 		}
-		if old, changed = next[0], time.Now(); old.Role != RoleStandby || old.Blocker != "" || changed.Sub(began) > reportDelay {
+		old, changed = next[0], time.Now()
+		if old.Role != RoleStandby || old.Blocker != "" || changed.Sub(began) > reportDelay {
 			return Sighting{old, true}, nil
 		}
 	}

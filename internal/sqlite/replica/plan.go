@@ -161,8 +161,11 @@ func (r *Replica) Restore(ctx context.Context, p Position, image Image, skipped 
 		}
 		if bad, ok := errors.AsType[*DamagedFile](err); ok {
 			damaged[bad.File.Key], failure = true, err
-		} else if vanished++; !errors.Is(err, bucket.ErrNotFound) { // compaction replaces files
-			return err
+		} else {
+			vanished++
+			if !errors.Is(err, bucket.ErrNotFound) { // compaction replaces files
+				return err
+			}
 		}
 	}
 	return fmt.Errorf("%w; `holdfast sqlite restore --to-time` restores what is left", failure)
@@ -197,7 +200,8 @@ func (r *Replica) applyPlan(ctx context.Context, plan []File, image Image) error
 				err = image.Commit(h)
 			}
 		}
-		if plan = plan[len(run):]; err != nil {
+		plan = plan[len(run):]
+		if err != nil {
 			return err
 		}
 	}

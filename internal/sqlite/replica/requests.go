@@ -69,7 +69,8 @@ func hedge[T any](ctx context.Context, b impatient, again repeats, request func(
 	for deadline := time.Now().Add(again.limit); time.Now().Before(deadline); pause = max(pause, min(2*pause, again.longest)) {
 		try, cancel := context.WithCancel(ctx)
 		n := len(cancels)
-		if cancels = append(cancels, cancel); n > 2 { // the first and the last two stay
+		cancels = append(cancels, cancel)
+		if n > 2 { // the first and the last two stay
 			cancels[n-2]()
 		}
 		go func() {

@@ -258,7 +258,8 @@ func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch, old Heartbeat,
 			}
 		}
 	}
-	if lag = Seconds(beat.Lag); !beat.Complete && !beat.Through.IsZero() {
+	lag = Seconds(beat.Lag)
+	if !beat.Complete && !beat.Through.IsZero() {
 		lag = max(lag, time.Since(beat.Through))
 	}
 	return beat, lag, err

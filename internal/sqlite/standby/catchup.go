@@ -98,7 +98,8 @@ func (s *Standby) catchUp(ctx context.Context, h replica.History) (replica.Point
 	} else if err != nil {
 		return target, err
 	}
-	if s.limit = target.TXID; target.Epoch == h.Current.Number {
+	s.limit = target.TXID
+	if target.Epoch == h.Current.Number {
 		s.limit = localfile.Unbounded
 	}
 	if at := s.Dir.Position; s.copy.Usable() {

@@ -120,7 +120,8 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 		if errors.Is(err, errkind.ErrRefused) {
 			return err
 		}
-		if s.record(began, err); errors.Is(n.Disk.Writable(), statedir.ErrLost) {
+		s.record(began, err)
+		if errors.Is(n.Disk.Writable(), statedir.ErrLost) {
 			return statedir.ErrLost
 		}
 		if n.Receiver.State().Copied {
@@ -198,7 +199,8 @@ func (s *Standby) verifyOnce(ctx context.Context) error {
 func (s *Standby) record(began time.Time, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.position, s.failure = s.Dir.Position, err; err == nil {
+	s.position, s.failure = s.Dir.Position, err
+	if err == nil {
 		s.ready, s.current, s.restores = true, began, 0
 	} else if errors.Is(err, localfile.ErrRestore) {
 		s.restores++

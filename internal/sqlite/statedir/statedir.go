@@ -240,7 +240,8 @@ func Read(db string) (s State, err error) {
 	case err != nil:
 		return s, err
 	}
-	if err = json.Unmarshal(data, &s); s.Version > stateVersion {
+	err = json.Unmarshal(data, &s)
+	if s.Version > stateVersion {
 		return s, errkind.Invalid("%s has format version %d: upgrade holdfast", path, s.Version)
 	}
 	if err != nil || s.Node == "" || s.Role != replica.RolePrimary && s.Role != replica.RoleStandby {

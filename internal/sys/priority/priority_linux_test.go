@@ -25,7 +25,8 @@ func TestLend(t *testing.T) {
 	_ = unix.Setpriority(unix.PRIO_PROCESS, pid, l.Own.Nice)
 	allowed := Of(pid).Nice
 	for i, want := range []int{l.Supervised.Nice, allowed, l.Supervised.Nice} {
-		if Lend(pid, i == 1); Of(pid).Nice != want {
+		Lend(pid, i == 1)
+		if Of(pid).Nice != want {
 			t.Errorf("step %d: nice %d, want %d", i, Of(pid).Nice, want)
 		}
 	}

@@ -19,7 +19,8 @@ func TestCodeInUseBecomesPrivate(t *testing.T) {
 	_, code, _ := strings.Cut(string(smaps), " r-xp ")
 	_, anonymous, _ := strings.Cut(code, "\nAnonymous:")
 	var kilobytes int
-	if _, _ = fmt.Sscan(anonymous, &kilobytes); kilobytes < 100 {
+	_, _ = fmt.Sscan(anonymous, &kilobytes)
+	if kilobytes < 100 {
 		t.Errorf("%d kB of the code are private", kilobytes)
 	}
 	if after := programMappings(); fmt.Sprint(after) != fmt.Sprint(mappings) {

@@ -60,7 +60,8 @@ func hasRunnable(pids []int, threads int) bool {
 			if !bytes.HasPrefix(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" R")) {
 				continue
 			}
-			if threads--; threads == 0 {
+			threads--
+			if threads == 0 {
 				return true
 			}
 		}

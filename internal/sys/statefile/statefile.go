@@ -95,7 +95,8 @@ func (f *File[T]) save(value T) (wasFailing bool, err error) {
 		return false, nil
 	}
 	err = atomicfile.Options{NoSync: f.NoSync}.Write(f.Path, append(text, '\n'), 0o600)
-	if f.failing = err != nil; err == nil {
+	f.failing = err != nil
+	if err == nil {
 		f.stored = text
 	}
 	return wasFailing, err

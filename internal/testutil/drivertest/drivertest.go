@@ -74,7 +74,8 @@ func Start(t testing.TB, o Options) *Load {
 	env := []string{"PGPASSWORD=" + o.Password, "NODE_PATH=" + os.Getenv("NODE_PATH") + ":/usr/share/nodejs"}
 	for _, check := range [][]string{{"/usr/bin/python3", "-c", "import psycopg2"}, {"ruby", "-rpg", "-e", ""}, {"node", "-e", "require('pg')"}, {"javac", "-version"}, {"ls", jar}} {
 		cmd := exec.CommandContext(t.Context(), check[0], check[1:]...)
-		if cmd.Env = append(os.Environ(), env...); cmd.Run() != nil {
+		cmd.Env = append(os.Environ(), env...)
+		if cmd.Run() != nil {
 			testenv.SkipMissing(t, "drivers", fmt.Sprintf("%q fails; run `scripts/deps drivers`", check))
 		}
 	}
@@ -207,7 +208,8 @@ func (l *Load) Verify(storedIDs func() ([]string, error)) (failures []string) {
 	}
 	stored := map[string]int{}
 	for _, id := range ids {
-		if stored[id]++; stored[id] == 2 {
+		stored[id]++
+		if stored[id] == 2 {
 			l.t.Errorf("write %s is stored twice", id)
 		}
 	}

@@ -170,7 +170,8 @@ func (a *Parts) writeRaftLog(t *testing.T, r cluster.ClusterState) {
 	n, err := a.Store.OpenVoter(FormerVoter, true, []quorum.Voter{{ID: FormerVoter, Address: a.Proc.Member.Address}})
 	Must(t, err)
 	res := n.Propose(a.Proc.Ctx, quorum.Proposal{NextEpoch: uint64(r.Epoch), Data: data})
-	if Must(t, errors.Join(res.Err, n.Close())); res.Outcome != quorum.Applied {
+	Must(t, errors.Join(res.Err, n.Close()))
+	if res.Outcome != quorum.Applied {
 		t.Fatalf("outcome %s", res.Outcome)
 	}
 }

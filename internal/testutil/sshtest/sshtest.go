@@ -80,7 +80,8 @@ func New(t testing.TB) *Network {
 	must(err)
 	t.Cleanup(func() { must(os.RemoveAll(dir)) })
 	var fs unix.Statfs_t
-	if must(unix.Statfs(dir, &fs)); fs.Type == unix.OVERLAYFS_SUPER_MAGIC { // cannot hold an upper layer
+	must(unix.Statfs(dir, &fs))
+	if fs.Type == unix.OVERLAYFS_SUPER_MAGIC { // cannot hold an upper layer
 		must(unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=700"))
 		t.Cleanup(func() { must(unix.Unmount(dir, unix.MNT_DETACH)) })
 	}

@@ -79,7 +79,8 @@ func (p *processor) watch(ctx context.Context, n int) {
 		time.Sleep(tick)
 		p.mu.Lock()
 		s := p.due()
-		if p.last = s.until; s.long > busy {
+		p.last = s.until
+		if s.long > busy {
 			p.stops = append(p.stops, s)
 		}
 		p.mu.Unlock()

@@ -37,7 +37,8 @@ func TestWatch(t *testing.T) {
 func TestExcused(t *testing.T) {
 	runs := 0
 	Excused(t, 3, still/2, func() string {
-		if runs++; runs == 3 {
+		runs++
+		if runs == 3 {
 			return ""
 		}
 		stop(t)

@@ -86,7 +86,8 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 		}
 	}
 	v := p.judge(r)
-	if report(out, r, v, time.Since(began)); len(v.problems) > 0 {
+	report(out, r, v, time.Since(began))
+	if len(v.problems) > 0 {
 		return 1
 	}
 	return 0

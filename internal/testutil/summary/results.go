@@ -84,7 +84,8 @@ func (t *test) headlines() string {
 		if logLine.MatchString(line) {
 			heads, left = append(heads, ""), linesEach
 		}
-		if left--; left >= 0 {
+		left--
+		if left >= 0 {
 			heads[len(heads)-1] += fmt.Sprintf("\n%.*s", width, strings.TrimRight(line, "\n"))
 		}
 	}

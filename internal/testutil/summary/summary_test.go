@@ -141,7 +141,8 @@ signal: killed`)
 		}
 		r.finish()
 		v := policy{}.judge(r)
-		if report(io.Discard, r, v, 0); len(r.with(running)) > 0 || len(r.with(failed)) > 0 && len(v.problems) == 0 {
+		report(io.Discard, r, v, 0)
+		if len(r.with(running)) > 0 || len(r.with(failed)) > 0 && len(v.problems) == 0 {
 			t.Errorf("%+v", v)
 		}
 	})

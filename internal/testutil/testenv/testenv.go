@@ -36,7 +36,8 @@ func Port(t testing.TB) int {
 	}
 	for range endPort - firstPort {
 		port := ports.next
-		if ports.next++; ports.next == endPort {
+		ports.next++
+		if ports.next == endPort {
 			ports.next = firstPort
 		}
 		var c net.ListenConfig

@@ -117,7 +117,8 @@ func (s *Server) serve(c net.Conn) {
 			reply, err = s.do(r)
 			reply.TookMs = float64(time.Since(began).Microseconds()) / 1000
 		}
-		if reply.OK = err == nil; err != nil {
+		reply.OK = err == nil
+		if err != nil {
 			reply.Error = err.Error()
 		}
 		b, err := json.Marshal(reply)

@@ -239,7 +239,8 @@ func (b *Backing) Remove(ino uint64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if o := b.open[ino]; o != nil {
-		if o.removed = true; o.uses == 0 {
+		o.removed = true
+		if o.uses == 0 {
 			_ = syscall.Close(o.fd)
 		}
 		delete(b.open, ino)

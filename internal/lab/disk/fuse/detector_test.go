@@ -51,7 +51,8 @@ func TestThrottleDetector(t *testing.T) {
 	d.set(map[string]string{"iops": "0", "iops_credit": "0"})
 	for range tries {
 		s := ladderStep(t, d, 2*time.Second)
-		if said = s.NotSteady; s.Latency != nil && len(s.Regimes) == 0 {
+		said = s.NotSteady
+		if s.Latency != nil && len(s.Regimes) == 0 {
 			return
 		}
 	}

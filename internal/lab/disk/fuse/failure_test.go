@@ -215,7 +215,8 @@ func TestSizeIsKeptAndTold(t *testing.T) {
 	chunk := bytes.Repeat([]byte("x"), 64<<10)
 	for {
 		n, err := f.Write(chunk)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			if !errors.Is(err, syscall.ENOSPC) {
 				t.Errorf("a full disk says %v", err)
 			}

@@ -275,12 +275,14 @@ func (s *session) exchange(w *driver.Row, a *answer) {
 	s.fe.SendBind(&s.bind)
 	s.fe.SendExecute(&pgproto3.Execute{})
 	s.fe.SendSync(&pgproto3.Sync{})
-	if a.err = s.fe.Flush(); a.err != nil {
+	a.err = s.fe.Flush()
+	if a.err != nil {
 		return
 	}
 	for !a.ready && a.err == nil {
 		var m pgproto3.BackendMessage
-		if m, a.err = s.fe.Receive(); a.err == nil {
+		m, a.err = s.fe.Receive()
+		if a.err == nil {
 			s.take(m, a)
 		}
 	}
@@ -307,7 +309,8 @@ func (s *session) take(m pgproto3.BackendMessage, a *answer) {
 			a.err = errProtocol // FATAL or PANIC: nothing more comes
 		}
 	case *pgproto3.ReadyForQuery:
-		if a.ready = m.TxStatus == 'I'; !a.ready {
+		a.ready = m.TxStatus == 'I'
+		if !a.ready {
 			a.err = errProtocol
 		}
 	default:

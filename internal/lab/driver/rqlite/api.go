@@ -106,7 +106,8 @@ func post[Statement string | []any](ctx context.Context, n Node, route string, r
 
 // parseReply finds the errors that rqlite reports with status 200.
 func parseReply(body []byte, results int) (r reply, err error) {
-	if err = json.Unmarshal(body, &r); r.Error != "" {
+	err = json.Unmarshal(body, &r)
+	if r.Error != "" {
 		return r, &driver.Error{Code: codeRequest, Message: r.Error}
 	}
 	for _, result := range r.Results {

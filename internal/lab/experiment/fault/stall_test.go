@@ -33,7 +33,8 @@ func TestPromotionSeenLateIsBounded(t *testing.T) {
 			Fault: fault, Metrics: map[string]float64{"promoted_ms": 8000},
 			Events: []result.Event{{Kind: result.EventPromoted, AtMs: 8000}, {Kind: result.EventFirstAck, AtMs: 700}},
 		}
-		if boundPromotions(c); c.Metrics["promoted_ms"] != want || c.Events[0].AtMs != want {
+		boundPromotions(c)
+		if c.Metrics["promoted_ms"] != want || c.Events[0].AtMs != want {
 			t.Errorf("%s: %v, %v; want %v", fault, c.Metrics, c.Events, want)
 		}
 	}

@@ -74,7 +74,8 @@ func answers(ctx context.Context, ip string) bool {
 // in a call of many seconds. It lies between the last answered probe and the next one.
 func timeCut(ctx context.Context, probe func() bool, cut func() error) (began, confirmed time.Time, err error) {
 	for try := 1; ; try++ {
-		if began = time.Now(); probe() {
+		began = time.Now()
+		if probe() {
 			break
 		} else if try == silentProbes {
 			return began, confirmed, errors.New("the pod does not answer on TCP port 9, so the cut cannot be timed; allow all traffic between the lab's namespaces")
@@ -98,8 +99,11 @@ func timeCut(ctx context.Context, probe func() bool, cut func() error) (began, c
 		}
 		if sent := time.Now(); probe() {
 			began, missed = sent, 0
-		} else if missed++; missed == 1 {
-			confirmed = sent.Add(probeInterval) // the probe's time on the way
+		} else {
+			missed++
+			if missed == 1 {
+				confirmed = sent.Add(probeInterval) // the probe's time on the way
+			}
 		}
 	}
 	return began, confirmed, context.Cause(ctx)

@@ -83,7 +83,8 @@ func (n *Namespace) Acquire(ctx context.Context, specs []place.HostSpec) (hosts 
 	n.Name, n.Image, n.StorageSize, n.StorageClass = string(name), s.Image, s.StorageSize, s.StorageClasses[specs[0].Disk]
 	for _, spec := range specs {
 		pod := newPod(n, spec.Name)
-		if hosts = append(hosts, pod); spec.Name != place.ClientHost {
+		hosts = append(hosts, pod)
+		if spec.Name != place.ClientHost {
 			n.pods = append(n.pods, pod)
 			continue
 		}

@@ -84,7 +84,8 @@ func (p *Pod) Run(ctx context.Context, cmd place.Cmd) ([]byte, error) {
 			_ = proc.Signal(int(syscall.SIGKILL)) // it may have just ended
 			proc.disconnect()
 		})
-		if err = proc.Wait(); !stop() {
+		err = proc.Wait()
+		if !stop() {
 			err = context.Cause(ctx)
 		}
 	}

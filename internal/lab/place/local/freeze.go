@@ -154,7 +154,8 @@ func (f *cgroupFreezer) freeze(ctx context.Context) error {
 	return waitFrozen(ctx, func() (bool, error) {
 		// Version 1 can get stuck half way when programs start others at that
 		// moment; asking again helps, and after a thaw all the more.
-		if looks++; looks%100 == 0 {
+		looks++
+		if looks%100 == 0 {
 			if err := thawCgroup(f.dir, false); err != nil {
 				return false, err
 			}
@@ -270,7 +271,8 @@ func (f *signalFreezer) freeze(ctx context.Context) error {
 	return waitFrozen(ctx, func() (bool, error) {
 		// One that waits for a child of its that has stopped between vfork and
 		// exec does not stop: all have to go on, and be stopped anew.
-		if looks++; looks%50 == 0 {
+		looks++
+		if looks%50 == 0 {
 			if err := f.signal(unix.SIGCONT); err != nil {
 				return false, err
 			}
@@ -289,7 +291,8 @@ func (f *signalFreezer) freeze(ctx context.Context) error {
 		})
 		// The first look at which all have stopped may miss a child that one
 		// of them started just before it stopped; a second one does not.
-		if still++; !all {
+		still++
+		if !all {
 			still = 0
 		}
 		return still == 2, err

@@ -135,7 +135,8 @@ func (h *host) create(ctx context.Context) error {
 func (h *host) boot(ctx context.Context) (err error) {
 	var dir string
 	if h.disk != noDisk {
-		if dir = h.server.Disks[h.spec.Disk]; h.movable() {
+		dir = h.server.Disks[h.spec.Disk]
+		if h.movable() {
 			dir, err = h.mount(ctx)
 		}
 		if err == nil && h.format {

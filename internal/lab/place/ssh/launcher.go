@@ -150,7 +150,8 @@ func (m *machine) powerOn(ctx context.Context) error {
 	// Any error may pass: sshd can be up before the server has its private address.
 	for {
 		err := m.startAgent(ctx)
-		if m.off = err != nil; !m.off || errors.Is(err, remote.ErrHostKey) {
+		m.off = err != nil
+		if !m.off || errors.Is(err, remote.ErrHostKey) {
 			return err
 		}
 		select {

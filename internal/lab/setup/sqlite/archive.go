@@ -91,7 +91,8 @@ func (r *replicated) Restore(ctx context.Context) (time.Duration, error) {
 	ctx, cancel := r.within(ctx)
 	defer cancel()
 	began := time.Now()
-	if r.restoreFailed = r.tool.restore(ctx, r.spare); r.restoreFailed == nil {
+	r.restoreFailed = r.tool.restore(ctx, r.spare)
+	if r.restoreFailed == nil {
 		r.restoreFailed = r.spare.Open(ctx)
 	}
 	r.primary, r.spare = r.spare, r.primary

@@ -97,7 +97,8 @@ func (r *replicated) Versions(ctx context.Context) (map[string]string, error) {
 		return nil, err
 	}
 	v["versitygw"] = r.s3.Version
-	if v["litestream"] = litestreamProgram.ModuleVersion(); v["litestream"] == "" {
+	v["litestream"] = litestreamProgram.ModuleVersion()
+	if v["litestream"] == "" {
 		v["litestream"], err = setup.Shell(ctx, r.primary.Host, `"$1" version`, r.primary.litestream)
 	}
 	return v, err

@@ -31,7 +31,8 @@ func (r *repository) file(name string) parsed {
 		return p
 	}
 	content, err := readText(name)
-	if p = parse(name, content, slices.Contains(kustomizationNames, filepath.Base(name))); err != nil {
+	p = parse(name, content, slices.Contains(kustomizationNames, filepath.Base(name)))
+	if err != nil {
 		p.broken = append(p.broken, err)
 	}
 	r.files[name] = p
@@ -82,7 +83,8 @@ func (inv *Inventory) ReadPath(root string) error {
 		if err != nil {
 			return err
 		}
-		if r.files[root] = parse(root, content, true); len(r.files[root].broken) > 0 {
+		r.files[root] = parse(root, content, true)
+		if len(r.files[root].broken) > 0 {
 			return r.files[root].broken[0]
 		}
 		if r.isPatch(root) {

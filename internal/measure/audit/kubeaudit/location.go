@@ -116,7 +116,8 @@ func (k checker) mayRunOn(c cluster, n node) bool {
 	found := false
 	for _, p := range k.instances.near(c.object) {
 		if p.partOf(c) && p.scheduled() {
-			if found = true; p.Spec.NodeName == n.name() {
+			found = true
+			if p.Spec.NodeName == n.name() {
 				return true
 			}
 		}

@@ -98,7 +98,8 @@ func (k checker) onlyReplicatedClustersUse(s storageClass) bool {
 	used := false
 	for _, c := range k.clusters.items {
 		if class, _ := k.storageOf(c); class == s.name() {
-			if used = true; c.Spec.Instances < 2 {
+			used = true
+			if c.Spec.Instances < 2 {
 				return false
 			}
 		}

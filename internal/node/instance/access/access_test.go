@@ -27,7 +27,8 @@ func TestNextAgentKeepsTheMode(t *testing.T) {
 	}
 	ac := restart()
 	ticket := ac.Ticket()
-	if ac.WriteClosed(); ac.Ticket() == ticket || restart().CurrentMode() != pgconf.AccessClosed {
+	ac.WriteClosed()
+	if ac.Ticket() == ticket || restart().CurrentMode() != pgconf.AccessClosed {
 		t.Error("closing leaves a ticket valid, or access open")
 	}
 }

@@ -115,7 +115,8 @@ func (cu *Manager) Ensure(unfenced context.Context, seq uint64, x cluster.Follow
 		var fetching sync.WaitGroup
 		done := r.run(sync.OnceFunc(func() { fetching.Go(func() { r.spooler.run(ctx) }) }))
 		cancel()
-		if fetching.Wait(); done {
+		fetching.Wait()
+		if done {
 			cu.RemoveSpool()
 		}
 	})

@@ -92,7 +92,8 @@ func (sp *spooler) run(ctx context.Context) {
 		} else if ctx.Err() == nil {
 			sp.failure.Store(new(err.Error()))
 			sp.disconnect()
-			if pause = spoolRetry; sp.hopeless.Load() {
+			pause = spoolRetry
+			if sp.hopeless.Load() {
 				pause = hopelessRetry
 			}
 			if err.Error() != logged {
@@ -184,7 +185,8 @@ func (sp *spooler) askPrimary(ctx context.Context) (p primaryWAL, err error) {
 	if err := sp.conn.QueryRow(ctx, primaryWALSQL, sp.spool.slot).Scan(&p.end, &timeline, &p.size, &system, &slotCap, &p.restart, &p.lost, &p.active, &p.awaited); err != nil {
 		return p, fmt.Errorf("query Postgres on %s: %w", sp.upstream, err)
 	}
-	if p.system, p.retained = uint64(system), maxSlotRetained; slotCap > 0 {
+	p.system, p.retained = uint64(system), maxSlotRetained
+	if slotCap > 0 {
 		p.retained = wal.LSN(min(maxSlotRetained, slotCap/4))
 	}
 	if p.history, err = sp.walFiles.Chain(); err != nil {

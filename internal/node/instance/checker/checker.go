@@ -166,11 +166,13 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 		next := startcheck.NewProbe(ck.Env, conf, ck.postmaster.RunningPID())
 		invalid, edited, files = errorText(ck.checkConfig(ctx, next, seen)), errorText(pgconf.CheckEditedHBA(ck.Env)), ck.scan()
 		ck.noteConf(conf, invalid == "")
-		if unportable = errorText(pgconf.CheckPortable(ck.Env, conf)); s != nil {
+		unportable = errorText(pgconf.CheckPortable(ck.Env, conf))
+		if s != nil {
 			ck.data.RecordLayout()
 		}
 		if _, answeredAt := ck.observed.LastActivity(); s != nil && time.Since(answeredAt) < checkInterval {
-			if r.of = s; previous.of == s && ck.postmaster.Current() == s {
+			r.of = s
+			if previous.of == s && ck.postmaster.Current() == s {
 				ck.failures.Clear()
 			} else {
 				ck.received.lsn = 0
@@ -183,10 +185,12 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 		}
 	}
 	nodeFile := ck.nodeFileError() // matters only at the agent's next start
-	if r.start = cmp.Or(invalid, nodeFile); files.Severity == dircheck.BreaksServer {
+	r.start = cmp.Or(invalid, nodeFile)
+	if files.Severity == dircheck.BreaksServer {
 		r.start = files.Text
 	}
-	if r.files = invalid; files.Severity >= dircheck.BreaksCopy {
+	r.files = invalid
+	if files.Severity >= dircheck.BreaksCopy {
 		r.files = files.Text
 	}
 	r.files = cmp.Or(r.files, ck.Alarms.Active()[maintainer.AlarmAgentSQL.String()])

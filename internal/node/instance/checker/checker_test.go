@@ -23,7 +23,8 @@ func TestAnnotate(t *testing.T) {
 		{"the same server after a promotion", checked, true, "", cluster.RestartNone},
 	} {
 		v := cluster.Postgres{Primary: c.primary}
-		if ck.Annotate(&v, c.server); v.Problem != c.problem || v.NeedsRestart != c.restart {
+		ck.Annotate(&v, c.server)
+		if v.Problem != c.problem || v.NeedsRestart != c.restart {
 			t.Errorf("%s has the problem %q and restart need %d, want %q and %d", c.name, v.Problem, v.NeedsRestart, c.problem, c.restart)
 		}
 	}

@@ -27,7 +27,8 @@ func (ck *Checker) readNextConf() *pgconf.Parsed {
 func (ck *Checker) noteConf(c *pgconf.Parsed, valid bool) {
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	if ck.checkedConf = c.Texts; valid {
+	ck.checkedConf = c.Texts
+	if valid {
 		ck.validConf = c.Texts
 	}
 }

@@ -73,7 +73,8 @@ func (up *Upgrader) PrepareUpgrade(ctx context.Context, bin string, rehearse boo
 	c := &Conversion{old: up, next: up.Sibling(up.staging.UpgradeDir(), bin, 0)}
 	check := UpgradeCheck{From: up.Major}
 	err := c.checkPrograms(ctx)
-	if check.To = c.next.Major; check.add(err) {
+	check.To = c.next.Major
+	if check.add(err) {
 		return nil, check
 	}
 	superuser, err := c.inspect(ctx)

@@ -66,7 +66,8 @@ func (db *Databases) unloggedTables(ctx context.Context, all bool) (tables []str
 	}
 	for _, database := range databases {
 		found, err := unloggedIn(ctx, c, database, all)
-		if tables = append(tables, found...); err != nil && session.SQLState(err) != "3D000" { // not just dropped
+		tables = append(tables, found...)
+		if err != nil && session.SQLState(err) != "3D000" { // not just dropped
 			return tables, fmt.Errorf("database %s: %w", database, err)
 		}
 	}

@@ -136,7 +136,8 @@ func (dd *Directory) readStatus() (dirStatus, error) {
 	if v.exists, err = fileops.CheckExists(filepath.Join(dd.DataDir, "PG_VERSION")); err != nil || !v.exists {
 		return v, err
 	}
-	if v.otherMajor = dd.HasOtherMajor(); v.otherMajor {
+	v.otherMajor = dd.HasOtherMajor()
+	if v.otherMajor {
 		v.exists = false
 		return v, nil
 	}

@@ -34,7 +34,8 @@ func SetAside(dataDir, suffix string) error {
 		}
 		// The name must not match the clones' tablespaces, of which unused ones are removed.
 		to := filepath.Join(filepath.Dir(target), "tablespace-"+filepath.Base(link)+suffix)
-		if _ = os.Rename(target, to); !fileops.Exists(to) {
+		_ = os.Rename(target, to)
+		if !fileops.Exists(to) {
 			continue // a mount point
 		}
 		_ = os.Remove(link + suffix)

@@ -168,7 +168,8 @@ func checkMethod(kind string, f []string, here bool) (why, fix string) {
 	for _, o := range f[1:] {
 		for i, item := range listItem.FindAllString(o, -1) {
 			name, _, _ := strings.Cut(strings.Trim(item, `"`), "=")
-			if given = append(given, name); i > 0 && !slices.Contains(options, name) {
+			given = append(given, name)
+			if i > 0 && !slices.Contains(options, name) {
 				return "a comma ends an option's value", "put the value in double quotes"
 			}
 		}

@@ -71,7 +71,8 @@ func (lc *Lifecycle) FlushReplay(ctx context.Context) error {
 		err := c.QueryRow(ctx, "SELECT coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint").Scan(&target)
 		for movedAt := time.Now(); err == nil; wait.Sleep(ctx, 20*time.Millisecond) {
 			var replayed int64
-			if err = c.QueryRow(ctx, "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint").Scan(&replayed); replayed > last {
+			err = c.QueryRow(ctx, "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint").Scan(&replayed)
+			if replayed > last {
 				last, movedAt = replayed, time.Now()
 			}
 			if last >= target || time.Since(movedAt) > replayPatience {

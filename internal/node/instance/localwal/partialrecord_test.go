@@ -43,7 +43,8 @@ func killInsideRecord(p *instancetest.Peers, primary cluster.NodeID, standbys ..
 			partial = true
 			for _, name := range standbys {
 				p.Until(func() error {
-					if last[name] = standbyStatus(p, name); last[name].Received < end-wal.PageSize {
+					last[name] = standbyStatus(p, name)
+					if last[name].Received < end-wal.PageSize {
 						return instancetest.ErrNotYet
 					}
 					return nil

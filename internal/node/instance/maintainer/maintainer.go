@@ -156,7 +156,8 @@ func (mt *Maintainer) round(ctx context.Context) error {
 // nameBusySessions keeps the last names when a failover has ended the sessions.
 func (mt *Maintainer) nameBusySessions(ctx context.Context) {
 	was, is := mt.wasOverloaded, mt.Overloaded()
-	if mt.wasOverloaded = is; !is {
+	mt.wasOverloaded = is
+	if !is {
 		return
 	}
 	s := mt.postmaster.Current()

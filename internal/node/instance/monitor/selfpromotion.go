@@ -102,7 +102,8 @@ func (pw *PromotionWatch) replace(was, next timelineNote) timelineNote {
 // set saves a changed note in the background, since polls must not wait for the disk.
 // The caller holds pw.mu.
 func (pw *PromotionWatch) set(next timelineNote) {
-	if next.Format = timelineNoteFormat; next != pw.note && pw.Lifetime.Err() == nil {
+	next.Format = timelineNoteFormat
+	if next != pw.note && pw.Lifetime.Err() == nil {
 		pw.note = next
 		pw.Background.Go(pw.save)
 	}

@@ -25,7 +25,8 @@ func TestSelfPromotedStandby(t *testing.T) {
 	}
 	p.Until(func() error {
 		restarted := &monitor.PromotionWatch{Env: p.All["b"].Env}
-		if restarted.Load(); restarted.SelfPromotedTimeline() != 2 {
+		restarted.Load()
+		if restarted.SelfPromotedTimeline() != 2 {
 			return instancetest.ErrNotYet
 		}
 		return nil

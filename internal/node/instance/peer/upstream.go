@@ -41,7 +41,8 @@ func (up *Upstream) path() string { return filepath.Join(up.RunDir, "upstream") 
 func (up *Upstream) Set(node cluster.NodeID, at Endpoint) error {
 	up.mu.Lock()
 	defer up.mu.Unlock()
-	if up.seq++; up.node != node {
+	up.seq++
+	if up.node != node {
 		up.needsClone = false
 		up.leave()
 	}
@@ -78,7 +79,8 @@ func (up *Upstream) Dismiss() {
 func (up *Upstream) OnLeave(seq uint64, end func()) {
 	up.mu.Lock()
 	defer up.mu.Unlock()
-	if up.endCatchUp = end; up.leftAt > seq {
+	up.endCatchUp = end
+	if up.leftAt > seq {
 		end()
 	}
 }

@@ -32,7 +32,8 @@ func settingsCachePath(en *pgenv.Env) string {
 
 func (cs *clusterSettings) Load(en *pgenv.Env) {
 	cache, _, err := (&statefile.File[settingsCache]{Path: settingsCachePath(en)}).Load()
-	if cs.current = cache.Settings; err != nil {
+	cs.current = cache.Settings
+	if err != nil {
 		en.Log.Warn("cannot read cached cluster-wide settings; waiting for the cluster state", "error", err)
 	}
 }

@@ -57,7 +57,8 @@ const autoConfName = "postgresql.auto.conf"
 func NextStart(en *pgenv.Env, own Own) *Parsed { return Read(en, New(en, own)) }
 
 func (c *Parsed) read(path string) {
-	if c.budget--; c.budget < 0 || filepath.Dir(path) == c.skip {
+	c.budget--
+	if c.budget < 0 || filepath.Dir(path) == c.skip {
 		return
 	}
 	var text []byte

@@ -32,7 +32,8 @@ func CheckPortable(en *pgenv.Env, c *Parsed) error {
 		path := filepath.Join(filepath.Dir(x.file), x.value)
 		_, fromInside := InDataDir(en, x.file)
 		_, inside := InDataDir(en, path)
-		if required[path] = x.directive != "include_if_exists"; required[path] && fromInside && (!inside || filepath.IsAbs(x.value)) {
+		required[path] = x.directive != "include_if_exists"
+		if required[path] && fromInside && (!inside || filepath.IsAbs(x.value)) {
 			return fmt.Errorf("%s includes %s, which clones and backups do not get, so a new standby would not start: %s", x.file, x.value, advice)
 		}
 	}

@@ -117,7 +117,8 @@ func (a *analysis) work(ctx context.Context, c *pgx.Conn, queue <-chan table) er
 		if err != nil && !isDropped(err) {
 			name := t.Name + " in database " + c.Config().Database
 			a.mu.Lock()
-			if a.failed[name] = true; a.first == nil {
+			a.failed[name] = true
+			if a.first == nil {
 				a.first = fmt.Errorf("%s: %w", name, err)
 			}
 			a.mu.Unlock()

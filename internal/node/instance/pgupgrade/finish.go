@@ -121,7 +121,8 @@ func changed(before, after []collation.Use, oldMajor, newMajor int) (uses []coll
 		if i >= 0 {
 			old := before[i]
 			differs = differs || old.Mismatch() || old.Actual != u.Actual && (u.Provider == collation.ICU || old.Actual != "" && u.Actual != "")
-			if u.Recorded = old.Actual; old.Mismatch() {
+			u.Recorded = old.Actual
+			if old.Mismatch() {
 				u.Recorded = old.Recorded
 			}
 		}

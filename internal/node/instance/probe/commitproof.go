@@ -28,7 +28,8 @@ type commitProof struct {
 func (p *commitProof) record(healthy, committed bool, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.failing = !healthy; healthy && committed {
+	p.failing = !healthy
+	if healthy && committed {
 		p.at = now
 	}
 }

@@ -49,7 +49,8 @@ func (d *diskProbe) begin(withWAL bool) <-chan struct{} {
 			err := d.flush(withWAL)
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			if d.ok = err == nil; d.ok {
+			d.ok = err == nil
+			if d.ok {
 				d.flushedAt = time.Now()
 			}
 			close(d.busy)

@@ -96,7 +96,8 @@ func (p Process) worksIn(dir string) bool {
 	if !errors.Is(err, os.ErrPermission) {
 		return cwd == dir
 	}
-	if p.Title = Title(p.PID); p.IsChild() {
+	p.Title = Title(p.PID)
+	if p.IsChild() {
 		p.Title = Title(p.PPID)
 	}
 	return strings.Contains(p.Title+" ", " -D "+dir+" ") && sameMounts(p.PID)

@@ -67,7 +67,8 @@ func (a *attempt) tryLink(ctx context.Context) (linked bool, err error) {
 	case ctx.Err() != nil || !a.data.HasOtherMajor():
 		return false, err
 	case errors.Is(err, errInterrupted) || a.onPrimary.IsClosed():
-		if a.link.failures++; a.link.failures < change.LinkTries {
+		a.link.failures++
+		if a.link.failures < change.LinkTries {
 			return false, fmt.Errorf("link the data directory: %w", err)
 		}
 	}
@@ -131,7 +132,8 @@ func (a *attempt) linkFiles(ctx context.Context) error {
 	for _, x := range a.layout.Tablespaces {
 		spaces, t.Elsewhere[fmt.Sprint("pg_tblspc/", x.OID)] = append(spaces, x.OID), x.Dir
 	}
-	if slices.Sort(spaces); !slices.Equal(spaces, a.linkSet.Tablespaces) {
+	slices.Sort(spaces)
+	if !slices.Equal(spaces, a.linkSet.Tablespaces) {
 		return errors.New("a tablespace was created or dropped since the upgrade")
 	}
 	if err := a.MakeDir(t.New, 0o700); err != nil {

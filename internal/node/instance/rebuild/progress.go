@@ -37,7 +37,8 @@ func (rb *Rebuilder) CloneProgress() *Copy {
 func (rb *Rebuilder) setCloneProgress(c *Copy) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
-	if rb.copying = c; c == nil {
+	rb.copying = c
+	if c == nil {
 		rb.timed = nil
 		return
 	} else if rb.timed == nil {

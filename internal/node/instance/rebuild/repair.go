@@ -97,7 +97,8 @@ func (a *attempt) countFailedRepair(ctx context.Context, cause error) {
 	if !repairing || ctx.Err() != nil || errors.Is(cause, repair.ErrDisconnected) {
 		return
 	}
-	if a.failedRepairs++; a.failedRepairs == change.RepairTries {
+	a.failedRepairs++
+	if a.failedRepairs == change.RepairTries {
 		a.Log.Warn("repair failed repeatedly, copying everything")
 	}
 }

@@ -54,7 +54,8 @@ func changedAfter(page []byte, lsn wal.LSN) bool {
 func (rb *Rebuilder) keepEmptiedPages(source cluster.NodeID) func(pagelist.Path, int64, []byte) error {
 	dir, began, saved := rb.replacedPagesDir(), time.Now().UTC().Format("20060102T150405"), 0
 	save := func(file pagelist.Path, n int64, page []byte) error {
-		if saved++; saved > maxEmptiedPages {
+		saved++
+		if saved > maxEmptiedPages {
 			return nil
 		} else if saved == 1 {
 			rb.Log.Warn("the source has zeros where this member had a page: keeping such pages, and checking the source", "source", source, "file", file.Name, "block", n, "dir", dir)

@@ -72,7 +72,8 @@ func (r *repairs) exchange(ctx context.Context, of cluster.NodeID, request io.Re
 	_, isProbe := request.(*bytes.Reader)
 	watch := func(in io.Reader, response bool) io.Reader {
 		return &tap{Reader: in, saw: func(n, offset int, err error) error {
-			if r.traffic.Add(int64(n)); r.cut == nil || isProbe {
+			r.traffic.Add(int64(n))
+			if r.cut == nil || isProbe {
 				return nil
 			}
 			return r.cut(response, offset, err)
@@ -272,7 +273,8 @@ func TestRepair(t *testing.T) {
 	}
 	stop := r.Load("a")
 	r.Clone("b", "a")
-	if stop(); !os.SameFile(before, r.inode("b")) || b.Incarnation() == was {
+	stop()
+	if !os.SameFile(before, r.inode("b")) || b.Incarnation() == was {
 		t.Error("want the same files under a new incarnation")
 	}
 	r.prove("b", "a")
@@ -304,7 +306,8 @@ func (r *repairs) streamAcrossTimelines(promoted cluster.NodeID) {
 	for name, length := range map[string]wal.LSN{segment.Name(): end - segment.Start, wal.HistoryName(last.Timeline): 10} {
 		got, gotErr := os.ReadFile(filepath.Join(dir, name))
 		want, wantErr := os.ReadFile(filepath.Join(i.Cfg.DataDir, "pg_wal", name))
-		if r.check(errors.Join(gotErr, wantErr)); len(got) != len(want) || !bytes.Equal(got[:length], want[:length]) {
+		r.check(errors.Join(gotErr, wantErr))
+		if len(got) != len(want) || !bytes.Equal(got[:length], want[:length]) {
 			r.T.Errorf("%s differs from the source's", name)
 		}
 	}
@@ -341,7 +344,8 @@ func TestRepairCases(t *testing.T) {
 	}
 	kept := diskspace.TreeSize(filepath.Join(c.Staging.NewDir(), "base"))
 	r.traffic.Store(0)
-	if r.Clone("c", "a"); kept < 30<<20 || r.traffic.Load() == 0 {
+	r.Clone("c", "a")
+	if kept < 30<<20 || r.traffic.Load() == 0 {
 		t.Errorf("%d bytes were kept, and the repair sent %d", kept, r.traffic.Load())
 	}
 	r.prove("c", "a")
@@ -377,7 +381,8 @@ func TestRepairCases(t *testing.T) {
 		r.repair("c", "b")
 		full()
 		r.traffic.Store(0)
-		if r.Clone("c", "b"); r.traffic.Load() != 0 {
+		r.Clone("c", "b")
+		if r.traffic.Load() != 0 {
 			t.Error("want a full copy")
 		}
 	}

@@ -135,7 +135,8 @@ func (w *backupWAL) receiveTimeline(ctx context.Context) (next cluster.Timeline,
 		var message pgproto3.BackendMessage
 		soon, cancel := context.WithTimeout(ctx, walStatusEvery)
 		message, err = w.conn.ReceiveMessage(soon)
-		if cancel(); pgconn.Timeout(err) && ctx.Err() == nil && time.Since(heard) < walSilence {
+		cancel()
+		if pgconn.Timeout(err) && ctx.Err() == nil && time.Since(heard) < walSilence {
 			err = nil
 			continue
 		} else if err != nil {
@@ -224,7 +225,8 @@ func (w *backupWAL) write(at wal.LSN, data []byte) (err error) {
 // closeSegment fills the open segment with zeros and flushes it.
 func (w *backupWAL) closeSegment() (err error) {
 	f := w.file
-	if w.file = nil; f == nil {
+	w.file = nil
+	if f == nil {
 		return nil
 	}
 	zeros := make([]byte, 64<<10)

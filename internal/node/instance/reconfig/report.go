@@ -161,7 +161,8 @@ func (sr *Manager) report(ctx context.Context) SettingsReport {
 			row.Pending = row.Pending && (sr.config.UserConfig().Settings[row.Name] != "" || r.AlterSystem[row.Name] != "" || pgconf.SettingIn(sr.config.PostgresqlConf(), row.Name) != "")
 		case slices.Contains(wal.LimitNames[:], row.Name):
 			change := sr.limitChange(row)
-			if row.Pending = change != 0; change < 0 {
+			row.Pending = change != 0
+			if change < 0 {
 				r.Lowering = append(r.Lowering, row.Name)
 			}
 		}

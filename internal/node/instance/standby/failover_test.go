@@ -216,7 +216,8 @@ func TestShutIn(t *testing.T) {
 			at := time.Now()
 			p.Do("c", func(id uint64) cluster.Effect { return cluster.SetSSN{ID: id, SSN: cluster.SSN{}} })
 			d, _ := p.Do("c", func(id uint64) cluster.Effect { return cluster.Promote{ID: id, Timeline: 2, Fork: c.End} })
-			if t.Logf("it leads after %v", instancetest.Ms(time.Since(at))); !d.Postgres.Primary {
+			t.Logf("it leads after %v", instancetest.Ms(time.Since(at)))
+			if !d.Postgres.Primary {
 				t.Fatalf("%+v", d.Postgres)
 			}
 			if n := p.Query("c", "SELECT count(*) FILTER (WHERE v = 'all') || ' ' || count(*) FROM public.t"); n != "1000 1000" {

@@ -101,7 +101,8 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		}
 		return fo.config.EditPermit(func(g *pgconf.Permit) {
 			was = g.PrimaryConninfo
-			if g.SparseWAL = g.SparseWAL || sparse && was != next; g.SparseWAL {
+			g.SparseWAL = g.SparseWAL || sparse && was != next
+			if g.SparseWAL {
 				fo.Background.Go(fo.endSparseWAL)
 			}
 			g.PrimaryConninfo, g.PrimarySlot, g.RestoreCommand = next, pgname.Slot(x.Name), fo.walFiles.RestoreCommand()

@@ -92,7 +92,8 @@ func (fo *Follower) supervise(p fenceToken, x cluster.Follow, at peer.Endpoint, 
 			}
 			if !ok || s {
 				fo.upstream.SetLacksWAL(fo.upstream.LacksWAL() && !s)
-				if backoff = time.Second; s {
+				backoff = time.Second
+				if s {
 					backoff = pulse.Next(time.Now(), backoff)
 				}
 				if !wait.Sleep(p.ctx, backoff) {

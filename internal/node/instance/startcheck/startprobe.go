@@ -248,7 +248,8 @@ func (p Probe) checkSlots() error {
 			if len(state) < slotDatabaseOffset+8 || strings.HasSuffix(e.Name(), ".tmp") || binary.NativeEndian.Uint32(state[slotDatabaseOffset+4:]) != 0 {
 				continue
 			}
-			if slots = append(slots, e.Name()); binary.NativeEndian.Uint32(state[slotDatabaseOffset:]) != 0 {
+			slots = append(slots, e.Name())
+			if binary.NativeEndian.Uint32(state[slotDatabaseOffset:]) != 0 {
 				logical = append(logical, e.Name())
 			}
 		}

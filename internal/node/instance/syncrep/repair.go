@@ -111,7 +111,8 @@ func (sr *Manager) reapply(s *postmaster.Server, want string, last *ssnChange) {
 				// The agent is stopping. Unblock commits; the next agent verifies again.
 				err = errors.Join(sr.config.EditPermit(func(p *pgconf.Permit) { p.SSN = want }), proc.Signal(s.Process, syscall.SIGHUP))
 			}
-			if run.done = (cluster.Done{OK: err == nil}); err != nil {
+			run.done = (cluster.Done{OK: err == nil})
+			if err != nil {
 				run.done.Why = err.Error()
 			}
 			return run.done

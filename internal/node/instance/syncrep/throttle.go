@@ -59,7 +59,8 @@ func (t *throttleState) step(now time.Time, limit time.Duration, standbys []obse
 	case wanted < t.level && t.level > 0 && worst <= t.worst && now.Sub(t.changedAt) >= throttleRelease:
 		t.level, t.changedAt = t.level-1, now
 	}
-	if t.worst = worst; t.level == 0 {
+	t.worst = worst
+	if t.level == 0 {
 		return 0
 	}
 	return (maxCommitDelay >> (throttleLevels - t.level)).Truncate(time.Microsecond)

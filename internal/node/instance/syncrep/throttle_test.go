@@ -61,7 +61,8 @@ func TestThrottleBoundsBacklog(t *testing.T) {
 			const steps, commit = 3000, time.Millisecond
 			for i := range steps {
 				m.advance(excess*replay*commit.Seconds()/(commit+delay).Seconds(), replay)
-				if delay = state.step(m.now, limit, []observed.ReplayMeter{m.meter}); i > 100 {
+				delay = state.step(m.now, limit, []observed.ReplayMeter{m.meter})
+				if i > 100 {
 					worst = max(worst, (m.received-m.replayed)/replay)
 				}
 				if delay > maxCommitDelay || excess < 1 && delay > 0 {

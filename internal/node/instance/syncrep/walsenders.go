@@ -40,7 +40,8 @@ func (sr *Manager) CheckSenders(ctx context.Context, c *pgx.Conn, all []Walsende
 	var out []cluster.Sender
 	for _, x := range all {
 		s := cluster.Sender{Streaming: x.streaming, Flush: cluster.LSN(x.flush), Flushed: cluster.LSN(x.flush), Received: cluster.LSN(x.written)}
-		if s.Member, s.Named = pgname.ParseMember(sr.Cluster, x.name); s.Named && !x.memberRole {
+		s.Member, s.Named = pgname.ParseMember(sr.Cluster, x.name)
+		if s.Named && !x.memberRole {
 			sr.Log.Error("terminating walsender of a non-member that uses a member's name", "name", x.name, "pid", x.pid)
 			if _, err := c.Exec(ctx, "SELECT pg_terminate_backend($1)", x.pid); err != nil {
 				return nil, err

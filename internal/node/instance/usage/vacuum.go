@@ -48,9 +48,11 @@ func (w *Watch) checkVacuum(ctx context.Context, conn *pgx.Conn, names []string,
 			next = i
 		}
 	}
-	if w.databases = known; next >= 0 {
+	w.databases = known
+	if next >= 0 {
 		d := known[names[next]]
-		if d.lookedAt = time.Now(); w.look(ctx, conn, names[next], d) == nil { // otherwise it is tried again
+		d.lookedAt = time.Now()
+		if w.look(ctx, conn, names[next], d) == nil { // otherwise it is tried again
 			d.changes = changes[next]
 		}
 	}

@@ -50,7 +50,8 @@ func Resolve(text string, getenv func(string) string) (info Info, inline bool, e
 	}
 	inline = params["password"] != ""
 	for key, variable := range variables {
-		if params[key] = cmp.Or(params[key], getenv(variable)); params[key] == "" {
+		params[key] = cmp.Or(params[key], getenv(variable))
+		if params[key] == "" {
 			delete(params, key)
 		}
 	}

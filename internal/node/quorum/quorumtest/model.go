@@ -216,7 +216,8 @@ func (n *modelNode) Leadership() <-chan bool { return n.leads }
 func (n *modelNode) asLeader(ctx context.Context, do func() error) error {
 	var err error
 	if e := n.when(ctx, func(l *modelNode) {
-		if err = quorum.ErrNotLeader; l == n {
+		err = quorum.ErrNotLeader
+		if l == n {
 			err = do()
 		}
 	}); e != nil {

@@ -190,7 +190,8 @@ func (s *supervisor) endAlone(t *testing.T, pid int) {
 func (s *supervisor) awaitReaped(t *testing.T, pid int) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); s.programs[pid] != nil; time.Sleep(time.Millisecond) {
-		if s.reap(); time.Now().After(end) {
+		s.reap()
+		if time.Now().After(end) {
 			t.Fatal("not reaped within a minute")
 		}
 	}

@@ -71,7 +71,8 @@ func (h *Heartbeat) AwaitSilence(ctx context.Context, quiet time.Duration) (bega
 		if shutdown {
 			return began, confirmed, errors.New("the server shut down cleanly, which flushes its disks; use a command that cuts the power")
 		}
-		if silent++; time.Since(began) < quiet || time.Now().Before(confirmed) {
+		silent++
+		if time.Since(began) < quiet || time.Now().Before(confirmed) {
 			silent = 0
 		}
 	}

@@ -323,7 +323,8 @@ func (c *Cluster) back(ctx context.Context, ms ...*Member) (setup.Recovery, erro
 			return rec, err
 		}
 		rec.Operator = rec.Operator || operator
-		if on = append(on, m.PG.Name); empty {
+		on = append(on, m.PG.Name)
+		if empty {
 			copied = append(copied, m.PG.Name)
 		}
 	}

@@ -75,7 +75,8 @@ func (c *cluster) Start(ctx context.Context) error {
 func (c *cluster) Stop(ctx context.Context) error {
 	return setup.Each(c.nodes, func(n *node) error {
 		unit := n.unit
-		if n.unit = nil; unit == nil || !setup.Powered(n.host) {
+		n.unit = nil
+		if unit == nil || !setup.Powered(n.host) {
 			return nil
 		}
 		return unit.Stop(ctx, c.env.Timeout(deadline))

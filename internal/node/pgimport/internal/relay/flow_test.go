@@ -62,7 +62,8 @@ func (s *simulation) step(rng *rand.Rand, forced bool) {
 		s.wal = append(s.wal, record{durable: s.flow.Applied})
 		s.pending = len(s.wal)
 	case n >= 30 && n < 36:
-		if s.replicated += rng.IntN(len(s.wal) - s.replicated + 1); s.pending != 0 && s.replicated >= s.pending {
+		s.replicated += rng.IntN(len(s.wal) - s.replicated + 1)
+		if s.pending != 0 && s.replicated >= s.pending {
 			s.flow.Durable, s.pending = s.wal[s.pending-1].durable, 0
 		}
 	case n == 36:
