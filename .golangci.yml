@@ -9,6 +9,7 @@ linters:
     - nilerr
     - noctx
     - revive
+    - sloglint
     - unconvert
     - unparam
     - usestdlibvars
@@ -31,6 +32,9 @@ linters:
         - name: receiver-naming
         - name: superfluous-else
         - name: unreachable-code
+    sloglint:
+      no-mixed-args: false
+      forbidden-keys: [err] # an error is logged under "error"
     staticcheck:
       checks: ["all", "-ST1000"]
   exclusions:

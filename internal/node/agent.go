@@ -149,7 +149,7 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	if a.inst != nil && a.inst.OnAnotherPort() {
 		a.Log.Info("restarting Postgres, because its port has changed")
 		if err := a.inst.StopCleanly(ctx, postmaster.FastStopTimeout); err != nil {
-			a.Log.Warn("cannot stop Postgres cleanly", "err", err)
+			a.Log.Warn("cannot stop Postgres cleanly", "error", err)
 		}
 	}
 	stopHealth, err := server.ListenHealth(p, a.obs, a.store, a.status)

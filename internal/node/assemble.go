@@ -158,7 +158,7 @@ func (a *agent) disassemble() {
 	a.store.Close()
 	if a.inst != nil {
 		if err := a.inst.Close(); err != nil {
-			a.Log.Warn("cannot close the Postgres manager", "err", err)
+			a.Log.Warn("cannot close the Postgres manager", "error", err)
 		}
 	}
 }

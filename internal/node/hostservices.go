@@ -46,7 +46,7 @@ func (h *hostServices) protectPackages(ctx context.Context) {
 		return
 	}
 	if err := aptguard.Protect("/"); err != nil {
-		h.Log.Warn("cannot protect PostgreSQL from apt autoremove and unattended upgrades; see docs/reference/cluster.md", "err", err)
+		h.Log.Warn("cannot protect PostgreSQL from apt autoremove and unattended upgrades; see docs/reference/cluster.md", "error", err)
 	}
 	h.updates.Watch(ctx, "/", h.Options.BinDir, h.Log)
 }

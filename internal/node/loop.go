@@ -268,7 +268,7 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.Work.Go(func() {
 			err := l.startup.SavePromise(x.Epoch)
 			if err != nil {
-				l.Log.Error("cannot persist the minimum epoch", "err", err)
+				l.Log.Error("cannot persist the minimum epoch", "error", err)
 			}
 			l.Tell(cluster.Done{ID: x.ID, OK: err == nil})
 		})
@@ -288,7 +288,7 @@ func (l *eventLoop) doOnPostgres(e cluster.Effect) {
 			break
 		}
 		if err := l.inst.SetChain(l.obs.Latest().ClusterState.Chain); err != nil { // it limits what a standby may restore
-			l.Log.Error("cannot save timeline history", "err", err)
+			l.Log.Error("cannot save timeline history", "error", err)
 		}
 	}
 	if l.inst == nil || !l.inst.Begin(e, l.Tell) {

@@ -99,7 +99,7 @@ func (r *reloader) reload(ctx context.Context) (out api.Reload, err error) {
 		r.archive.pages.configure(c.PageCheck)
 		out.Postgres, err = r.inst.Renew(ctx, process.OwnSettings(c))
 	}
-	r.Log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "err", err)
+	r.Log.Info("configuration reloaded", "pending_postgres_restart", strings.Join(out.Postgres, ", "), "pending_agent_restart", strings.Join(out.Agent, ", "), "error", err)
 	return out, err
 }
 

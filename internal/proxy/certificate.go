@@ -116,7 +116,7 @@ func (c *certificate) reload(now time.Time) {
 		return
 	}
 	if last.failure == "" {
-		c.log.Warn("cannot load the changed pool_tls files; keeping the earlier certificate", "err", err)
+		c.log.Warn("cannot load the changed pool_tls files; keeping the earlier certificate", "error", err)
 	}
 	last.failure = err.Error()
 	c.current.Store(&last)

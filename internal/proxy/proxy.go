@@ -142,7 +142,7 @@ func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 	maxLag, _ := config.ParseBytes(c.MaxLag)
 	top, err := loadState(o.StateFile)
 	if err != nil {
-		p.log.Warn("cannot read the saved epoch and members; starting without them", "file", o.StateFile, "err", err)
+		p.log.Warn("cannot read the saved epoch and members; starting without them", "file", o.StateFile, "error", err)
 	}
 	p.router = newRouter(rand.Text(), top, maxLag, p.log)
 	p.clients.limit, p.waiting.limit, p.excess.limit = p.fitFileLimit(int64(c.MaxConnections)), int64(c.MaxWaiting), excessSlots

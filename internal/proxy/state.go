@@ -59,7 +59,7 @@ func (p *proxy) saveState(ctx context.Context) {
 			if err == nil {
 				saved = b
 			} else if !failing {
-				p.log.Warn("cannot save the epoch and the members; set --state to a writable directory", "err", err)
+				p.log.Warn("cannot save the epoch and the members; set --state to a writable directory", "error", err)
 			}
 			failing = err != nil
 		}

@@ -100,7 +100,7 @@ func (p *proxy) watch(ctx context.Context, address string) {
 		}
 		p.router.disconnected(address, err)
 		if !logged {
-			p.log.Warn("cannot use agent", "address", address, "err", err)
+			p.log.Warn("cannot use agent", "address", address, "error", err)
 			logged = true
 		}
 		if top, _ := p.router.view(); !p.started.Load() && p.router.allTooOld(len(p.addresses(top))) {

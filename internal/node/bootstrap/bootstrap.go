@@ -112,7 +112,7 @@ func (b *Bootstrapper) Run(ctx context.Context) (d cluster.Disk, err error) {
 func (b *Bootstrapper) Inspect(d *cluster.Disk) error {
 	held, err := quorum.Inspect(b.proc.VoterDir())
 	if errors.Is(err, quorum.ErrDamaged) {
-		b.proc.Log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "err", err)
+		b.proc.Log.Error("Raft log is unreadable; moving it away and rejoining as a new voter", "error", err)
 		held = quorum.Held{}
 		_, err = quorum.PutAside(b.proc.VoterDir())
 	}
@@ -243,7 +243,7 @@ func (b *Bootstrapper) awaitFounders(ctx context.Context) (change.Startup, error
 }
 
 func (b *Bootstrapper) reportObjection(reason string) {
-	b.proc.Log.Error("not creating a new cluster", "err", reason)
+	b.proc.Log.Error("not creating a new cluster", "error", reason)
 	b.proc.Options.Notify("STATUS=not creating a new cluster: see `holdfast status`")
 	b.obs.SetStartup("not creating a new cluster: " + reason)
 }

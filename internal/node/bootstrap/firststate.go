@@ -38,7 +38,7 @@ func (b *Bootstrapper) ensureInitialState(ctx context.Context) (cluster.Incarnat
 			if err := b.writeInitialState(ctx, inc); err == nil {
 				return inc, nil
 			}
-			b.proc.Log.Info("cannot write the initial cluster state yet", "err", err)
+			b.proc.Log.Info("cannot write the initial cluster state yet", "error", err)
 		}
 		select {
 		case <-ctx.Done():

@@ -139,7 +139,7 @@ func (a *Admin) askCore(ctx context.Context, c cluster.Command) (api.Reply, erro
 // less to write. It returns a refusal if that checkpoint would still take too long.
 func (a *Admin) prepareShutdown(ctx context.Context) (why string) {
 	if err := a.inst.SwitchSegment(ctx); err != nil {
-		a.proc.Log.Info("WAL switch before shutdown failed", "err", err)
+		a.proc.Log.Info("WAL switch before shutdown failed", "error", err)
 	}
 	early, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
@@ -149,7 +149,7 @@ func (a *Admin) prepareShutdown(ctx context.Context) (why string) {
 			return fmt.Sprintf("not started: a checkpoint did not finish within %s, and writes would block during the shutdown checkpoint. Retry in a minute or under less write load", checkpointTimeout)
 		}
 		if err != nil {
-			a.proc.Log.Info("checkpoint before shutdown failed", "err", err)
+			a.proc.Log.Info("checkpoint before shutdown failed", "error", err)
 		}
 		if err != nil || time.Since(began) < a.proc.Timing.BackupStop/2 { // the shutdown checkpoint will take as long
 			break
@@ -167,7 +167,7 @@ func (a *Admin) alertStandbys(ctx context.Context) {
 		all.Go(func() {
 			var none struct{}
 			if err := a.client.Post(soon, id, transport.PathAttend, struct{}{}, &none); err != nil {
-				a.proc.Log.Debug("cannot notify standby of planned shutdown", "node", id, "err", err)
+				a.proc.Log.Debug("cannot notify standby of planned shutdown", "node", id, "error", err)
 			}
 		})
 	}

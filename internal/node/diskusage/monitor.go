@@ -76,7 +76,7 @@ func (m *Monitor) SavedWAL() Directory {
 // Run polls until ctx ends. It blocks while a disk hangs, so do not wait for it.
 func (m *Monitor) Run(ctx context.Context) {
 	if err := m.load(); err != nil {
-		m.Log.Warn("cannot read disk usage history; starting a new one", "err", err)
+		m.Log.Warn("cannot read disk usage history; starting a new one", "error", err)
 	}
 	for {
 		m.update(time.Now(), m.measure())

@@ -114,7 +114,7 @@ func (s *Syncer) meet(from cluster.Identity, theirs Message) {
 		s.proc.Log.Error("another cluster has this name and CA, and takes precedence", "met", from.Name)
 		theirs.Membership.Version = max(theirs.Membership.Version, 1) // so that it is stored
 		if err := s.proc.Roster.Replace(theirs.Membership); err != nil {
-			s.proc.Log.Error("cannot save the member list", "err", err)
+			s.proc.Log.Error("cannot save the member list", "error", err)
 		}
 		s.proc.Cancel(process.ErrRemoved)
 	}

@@ -38,7 +38,7 @@ func (s *Syncer) Join(ctx context.Context, d cluster.Disk) error {
 		}
 		if text := "waiting to join the cluster: " + err.Error(); text != said {
 			said = text
-			s.proc.Log.Info("waiting to join the cluster", "err", err)
+			s.proc.Log.Info("waiting to join the cluster", "error", err)
 			s.proc.Options.Notify("STATUS=waiting to join the cluster")
 			s.obs.SetStartup(text)
 		}

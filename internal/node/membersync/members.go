@@ -117,7 +117,7 @@ func (s *Syncer) Run(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil && time.Since(warned) > time.Minute {
 			warned = time.Now()
-			s.proc.Log.Warn("cannot apply the membership yet", "err", err)
+			s.proc.Log.Warn("cannot apply the membership yet", "error", err)
 		}
 		s.ExchangeWithSilent(ctx)
 		select {

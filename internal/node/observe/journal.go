@@ -73,7 +73,7 @@ func (o *Observations) SaveJournal() (done chan struct{}) {
 		defer close(done)
 		defer o.saving.Unlock()
 		if err := journalFile(o.dir).Save(all); err != nil {
-			o.log.Warn("cannot save failover history", "err", err)
+			o.log.Warn("cannot save failover history", "error", err)
 		}
 	}()
 	return done

@@ -64,7 +64,7 @@ func New(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Log
 	o := &Observations{self: self, dir: stateDir, log: log, board: board, journal: journal{self: self},
 		heartbeats: map[cluster.NodeID]Heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}, streamed: map[cluster.NodeID]bool{}}
 	if err := o.journal.load(o.dir); err != nil {
-		o.log.Warn("cannot read failover history", "err", err)
+		o.log.Warn("cannot read failover history", "error", err)
 	}
 	return o
 }
@@ -114,7 +114,7 @@ func (o *Observations) RecordEvent(e cluster.Event) {
 		}
 		alreadyLogged := o.latest.Failed != nil && o.failedID == x.ID
 		if !x.OK && x.Why != "" && !alreadyLogged {
-			o.log.Info("operation failed", "err", x.Why)
+			o.log.Info("operation failed", "error", x.Why)
 		}
 	case cluster.Received:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {

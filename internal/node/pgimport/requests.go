@@ -277,7 +277,7 @@ func (a *attempt) runJob(ctx context.Context, j job) {
 	err = orInterrupted(ctx, err)
 	result.Running, result.Failure = false, report.FailureOf(err)
 	if err != nil {
-		r.host.Log.Warn("import cutover failed", "err", err)
+		r.host.Log.Warn("import cutover failed", "error", err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -148,7 +148,7 @@ func (r *Runner) work(ctx context.Context) {
 				delay = min(delay, 2*time.Second)
 			}
 			if phase.Active() {
-				r.host.Log.Warn("import interrupted", "phase", phase, "retry_in", delay, "err", err)
+				r.host.Log.Warn("import interrupted", "phase", phase, "retry_in", delay, "error", err)
 			}
 			wait.Sleep(ctx, delay)
 		}

@@ -90,7 +90,7 @@ func (p *platform) keepCredential(ctx context.Context, suffix string) {
 		pause := retryInterval
 		if err := p.watchCredential(ctx, suffix); err != nil {
 			pause = 15 * time.Second
-			p.Log.Debug("cannot follow a Secret", "secret", p.config.Cluster+"-"+suffix, "err", err)
+			p.Log.Debug("cannot follow a Secret", "secret", p.config.Cluster+"-"+suffix, "error", err)
 		}
 		if !wait.Sleep(ctx, pause) {
 			return
@@ -188,7 +188,7 @@ func (p *platform) copyPassword(ctx context.Context) {
 		}
 		if err := p.setGeneratedPassword(ctx, *password); err != nil {
 			pause = 15 * time.Second
-			p.Log.Debug("cannot copy the password to the generated Secret", "err", err)
+			p.Log.Debug("cannot copy the password to the generated Secret", "error", err)
 			continue
 		}
 		copied = *password

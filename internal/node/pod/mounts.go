@@ -49,7 +49,7 @@ func (p *platform) watchMounts(ctx context.Context, agent orchestrator.Control) 
 		if agent.Leadership().Open {
 			var err error
 			if missing, err = p.missingSecrets(ctx); err != nil {
-				p.Log.Debug("cannot look for the pod's Secrets", "err", err)
+				p.Log.Debug("cannot look for the pod's Secrets", "error", err)
 				continue
 			}
 		}

@@ -140,7 +140,7 @@ func (p *peers) update(name string, change func(old peer) peer) {
 		p.log.Info("pod address changed", "pod", name, "ip", x.IP)
 	}
 	if err := p.file.Save(all); err != nil {
-		p.log.Warn("cannot save the pod addresses", "err", err)
+		p.log.Warn("cannot save the pod addresses", "error", err)
 	}
 }
 
@@ -149,7 +149,7 @@ func (p *peers) watch(ctx context.Context, pods dynamic.ResourceInterface, clust
 	for failing := false; ; {
 		err := p.watchOnce(ctx, pods, "app.kubernetes.io/name=holdfast,holdfast/cluster="+cluster)
 		if err != nil && !failing && ctx.Err() == nil {
-			p.log.Warn("cannot watch pods; finding them by their connections and DNS", "err", err)
+			p.log.Warn("cannot watch pods; finding them by their connections and DNS", "error", err)
 		}
 		failing = err != nil
 		if !wait.Sleep(ctx, time.Second) {

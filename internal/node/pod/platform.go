@@ -73,7 +73,7 @@ func (p *platform) isSingle(ctx context.Context) (bool, error) {
 			return service.GetAnnotations()["holdfast/single"] == "true", nil
 		}
 		if !told {
-			p.Log.Warn("waiting for the API server to tell the number of replicas", "err", err)
+			p.Log.Warn("waiting for the API server to tell the number of replicas", "error", err)
 		}
 		if !wait.Sleep(ctx, time.Second) {
 			return false, ctx.Err()

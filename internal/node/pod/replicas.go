@@ -93,7 +93,7 @@ func (p *platform) keepReplicas(ctx context.Context, agent orchestrator.Control)
 		}
 		if err := p.restoreReplicas(ctx, set, missing); err != nil && err.Error() != logged {
 			logged = err.Error()
-			p.Log.Error("cannot restore the replicas", "err", err)
+			p.Log.Error("cannot restore the replicas", "error", err)
 		}
 	}
 }

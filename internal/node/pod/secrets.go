@@ -98,7 +98,7 @@ func (p *platform) reloadSecrets(ctx context.Context, agent orchestrator.Control
 			continue
 		}
 		if err := agent.Reload(ctx); err != nil {
-			p.Log.Warn("cannot apply a changed Secret", "err", err)
+			p.Log.Warn("cannot apply a changed Secret", "error", err)
 			continue
 		}
 		loaded = now

@@ -75,7 +75,7 @@ func (p *platform) holdStop(ctx context.Context, agent admin.Client) {
 		if ctx.Err() != nil {
 			p.Log.Error("stopping although the cluster needs this pod; writes resume when it or another member is back", "members", logged)
 		} else if err != nil {
-			p.Log.Warn("stopping without waiting for other members", "err", err)
+			p.Log.Warn("stopping without waiting for other members", "error", err)
 		}
 		return
 	}

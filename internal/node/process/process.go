@@ -95,7 +95,7 @@ func New(o Options) (*Process, error) {
 		return nil, fmt.Errorf("create the state directory: %w", err)
 	}
 	if p.Roster, err = membership.Load(p.Config); err != nil {
-		p.Log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "err", err)
+		p.Log.Warn("cannot read the saved member list; using node.yaml until a peer sends it", "error", err)
 	}
 	if p.Release, err = pgversion.Load(p.Config); err != nil {
 		return nil, err

@@ -72,7 +72,7 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 	lines := api.ProxyLines(s.conn, api.MaxProxyReport)
 	hello, err := api.ReadProxyMessage[api.ProxyHello](lines)
 	if err != nil {
-		h.log.Debug("proxy handshake failed", "from", raw.RemoteAddr(), "err", err)
+		h.log.Debug("proxy handshake failed", "from", raw.RemoteAddr(), "error", err)
 		return
 	}
 	s.tokenHash, s.pooled = api.HashProxyToken(hello.Token), hello.Report.Pooler != nil
@@ -284,7 +284,7 @@ func (h *Hub) poll(ctx context.Context) {
 		if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
 			logins, err := h.source.Logins(ctx)
 			if err != nil && !failing {
-				h.log.Warn("cannot read the roles for the proxies' poolers", "err", err)
+				h.log.Warn("cannot read the roles for the proxies' poolers", "error", err)
 			}
 			if failing = err != nil; failing {
 				continue

@@ -153,7 +153,7 @@ func open(o Options) (_ *Node, err error) {
 		o.Log.Warn("slow fsync; increasing Raft timeouts", "flush", o.Flush, "heartbeat", n.timers.Heartbeat)
 	}
 	if err := n.spare.fill(); err != nil {
-		o.Log.Warn("cannot reserve disk space for Raft", "err", err)
+		o.Log.Warn("cannot reserve disk space for Raft", "error", err)
 	}
 	n.closing, n.end = context.WithCancel(context.Background())
 	if n.log, err = openStore(o.Dir, n.spare); err != nil {

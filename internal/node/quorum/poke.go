@@ -46,7 +46,7 @@ func (n *Node) refill() {
 	n.work.Go(func() {
 		defer n.refilling.Store(false)
 		if err := n.spare.fill(); err != nil {
-			n.slog.Warn("cannot restore the disk space reserved for Raft", "err", err)
+			n.slog.Warn("cannot restore the disk space reserved for Raft", "error", err)
 		}
 	})
 }
@@ -123,7 +123,7 @@ func (n *Node) preconnect() {
 			}
 			ctx, cancel := context.WithTimeout(n.closing, n.tryTime())
 			if _, _, err := n.wire.ask(ctx, v.Address, request{Kind: askTerm}); err != nil {
-				n.slog.Debug("cannot contact Raft voter", "voter", v.ID, "err", err)
+				n.slog.Debug("cannot contact Raft voter", "voter", v.ID, "error", err)
 			}
 			cancel()
 		}
@@ -157,7 +157,7 @@ func (n *Node) setTimeout(leads bool) {
 		c.ElectionTimeout = max(c.ElectionTimeout, c.HeartbeatTimeout)
 	}
 	if err := n.raft.ReloadConfig(c); err != nil {
-		n.slog.Error("cannot set Raft heartbeat timeout", "err", err)
+		n.slog.Error("cannot set Raft heartbeat timeout", "error", err)
 	}
 }
 
@@ -168,7 +168,7 @@ func (n *Node) poke() {
 	c.ElectionTimeout = max(c.ElectionTimeout, c.HeartbeatTimeout)
 	for _, c := range []raft.ReloadableConfig{c, n.reload} {
 		if err := n.raft.ReloadConfig(c); err != nil {
-			n.slog.Error("cannot trigger Raft election check", "err", err)
+			n.slog.Error("cannot trigger Raft election check", "error", err)
 			return
 		}
 	}

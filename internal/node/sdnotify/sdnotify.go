@@ -31,7 +31,7 @@ type Notifier struct {
 func Start(log *slog.Logger) *Notifier {
 	watchdog, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		log.Warn("ignoring invalid systemd watchdog settings", "err", err)
+		log.Warn("ignoring invalid systemd watchdog settings", "error", err)
 	}
 	n := &Notifier{queue: make(chan string, queueLength), done: make(chan struct{}), watchdog: watchdog}
 	go n.send(log)
@@ -60,7 +60,7 @@ func (n *Notifier) send(log *slog.Logger) {
 		}
 		_, err := daemon.SdNotify(false, state)
 		if err != nil && !failing {
-			log.Warn("cannot notify systemd", "err", err)
+			log.Warn("cannot notify systemd", "error", err)
 		}
 		failing = err != nil
 	}

@@ -158,7 +158,7 @@ func (s *Store) readForCore(ctx context.Context) (_ cluster.ClusterState, ok boo
 	}
 	c, written, err := s.decodeCached(v)
 	if err != nil {
-		s.proc.Log.Error("cannot read cluster state", "err", err)
+		s.proc.Log.Error("cannot read cluster state", "error", err)
 	}
 	if err != nil || !written {
 		return cluster.ClusterState{}, false
@@ -278,7 +278,7 @@ func (s *Store) StartProposal(e cluster.Propose) {
 		defer func() { s.proc.Tell(done) }()
 		data, err := Encode(s.proc.Config.Cluster, s.SystemID(), e.Proposal.Next)
 		if err != nil {
-			s.proc.Log.Error("cannot encode cluster state update", "err", err)
+			s.proc.Log.Error("cannot encode cluster state update", "error", err)
 			return
 		}
 		ctx, cancel := context.WithTimeout(s.running, s.Timeout+s.ExtraTime())
@@ -288,7 +288,7 @@ func (s *Store) StartProposal(e cluster.Propose) {
 		c, ok, err := Decode(res.Value)
 		switch {
 		case res.Outcome == quorum.Unknown || err != nil || !ok:
-			s.proc.Log.Info("outcome of cluster state update is unknown", "why", e.Why, "err", errors.Join(res.Err, err))
+			s.proc.Log.Info("outcome of cluster state update is unknown", "why", e.Why, "error", errors.Join(res.Err, err))
 		case res.Outcome == quorum.Applied:
 			done.Outcome, done.ClusterState = cluster.Committed, c.State
 		default:
@@ -315,7 +315,7 @@ func (s *Store) TransferLeadership(to uint64) {
 		ctx, cancel := context.WithTimeout(s.running, 2*s.Timeout)
 		defer cancel()
 		if err := n.Transfer(ctx, to); err != nil {
-			s.proc.Log.Info("cannot transfer Raft leadership", "to", to, "err", err)
+			s.proc.Log.Info("cannot transfer Raft leadership", "to", to, "error", err)
 		}
 	})
 }
@@ -354,7 +354,7 @@ func (s *Store) reopen() {
 		}
 		n, err := s.OpenVoter(id, fresh, nil)
 		for ; err != nil; n, err = s.OpenVoter(id, fresh, nil) {
-			s.proc.Log.Error("cannot start Raft voter", "voter", id, "err", err)
+			s.proc.Log.Error("cannot start Raft voter", "voter", id, "error", err)
 			if !wait.Sleep(s.running, time.Second) {
 				return
 			}
@@ -385,7 +385,7 @@ func (s *Store) ReplaceVoter(e cluster.ReplaceVoter) {
 		if err == nil && e.New != 0 {
 			err = n.AddVoter(ctx, quorum.Voter{ID: e.New, Address: s.proc.AddressOf(e.Node)})
 		}
-		s.proc.Log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "err", err)
+		s.proc.Log.Info("changing Raft membership", "remove", e.Old, "add", e.New, "of", e.Node, "error", err)
 	})
 }
 
@@ -395,7 +395,7 @@ func (s *Store) Close() {
 	s.requests.Wait()
 	if n := s.Voter(); n != nil {
 		if err := n.Close(); err != nil {
-			s.proc.Log.Warn("cannot close Raft voter", "err", err)
+			s.proc.Log.Warn("cannot close Raft voter", "error", err)
 		}
 	}
 }
@@ -403,12 +403,12 @@ func (s *Store) Close() {
 // rememberCluster stores what keeps this node from bootstrapping again. Neither file is required.
 func (s *Store) rememberCluster() {
 	if err := s.proc.Lineage.Save(); err != nil {
-		s.proc.Log.Warn("cannot save the cluster's lineage", "err", err)
+		s.proc.Log.Warn("cannot save the cluster's lineage", "error", err)
 	}
 	if s.proc.MemberID != "" || lineage.EarlierDatabase(s.proc.Config, s.proc.CA) != "" {
 		return
 	}
 	if err := lineage.MarkBootstrapped(s.proc.Config, s.proc.CA); err != nil {
-		s.proc.Log.Info("cannot record the bootstrap beside the certificate", "err", err)
+		s.proc.Log.Info("cannot record the bootstrap beside the certificate", "error", err)
 	}
 }

@@ -25,7 +25,7 @@ func (s *Store) RecordFormat(ctx context.Context, obs *observe.Observations) {
 		}
 		if f, _ := CommonFormat(v.ClusterState, s.PeerFormats()); f != v.ClusterState.CommonFormat {
 			_, err := s.Update(ctx, func(*cluster.ClusterState) error { return nil })
-			s.proc.Log.Info("recording the state format that all members support", "format", f, "err", err)
+			s.proc.Log.Info("recording the state format that all members support", "format", f, "error", err)
 		}
 	}
 }

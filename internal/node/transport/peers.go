@@ -139,7 +139,7 @@ func (p *Peers) Send(to cluster.NodeID, m cluster.Message) {
 	}
 	b, err := p.out.encode(m)
 	if err != nil {
-		p.log.Error("cannot send message", "to", to, "err", err)
+		p.log.Error("cannot send message", "to", to, "error", err)
 		return
 	}
 	select {
@@ -171,9 +171,9 @@ func (p *Peers) refused(k *link, err error) {
 	var theirs *tls.CertificateVerificationError
 	switch {
 	case errors.As(err, &theirs) && p.seldom("their certificate", string(k.to)):
-		p.log.Error("peer certificate is not valid for this cluster; reinstall that node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "err", err)
+		p.log.Error("peer certificate is not valid for this cluster; reinstall that node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "error", err)
 	case errors.As(err, &mine) && mine.Op == "remote error" && p.seldom("my certificate", string(k.to)):
-		p.log.Error("peer rejected this node's certificate; reinstall this node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "err", err)
+		p.log.Error("peer rejected this node's certificate; reinstall this node's directory from `holdfast cluster init`", "member", k.to, "address", k.address, "error", err)
 	}
 }
 
@@ -274,7 +274,7 @@ func (p *Peers) receive(raw net.Conn) {
 	cancel()
 	if err != nil {
 		if host, _, _ := net.SplitHostPort(raw.RemoteAddr().String()); p.seldom("refused ", host) {
-			p.log.Warn("rejected connection without a valid cluster certificate", "from", raw.RemoteAddr(), "err", err)
+			p.log.Warn("rejected connection without a valid cluster certificate", "from", raw.RemoteAddr(), "error", err)
 		}
 		return
 	}

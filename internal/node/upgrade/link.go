@@ -42,7 +42,7 @@ func (u *Upgrader) flushReplay(ctx context.Context) {
 	u.flushes.Add(1)
 	defer u.flushes.Add(-1)
 	if err := u.inst.FlushReplay(ctx); err != nil && ctx.Err() == nil {
-		u.proc.Log.Warn("cannot run a restartpoint before the upgrade", "err", err)
+		u.proc.Log.Warn("cannot run a restartpoint before the upgrade", "error", err)
 	}
 }
 
@@ -85,6 +85,6 @@ func (u *Upgrader) discardLinkSet(ctx context.Context, r cluster.ClusterState) {
 		return
 	}
 	if err := u.inst.DiscardLinkSet(ctx); err != nil {
-		u.proc.Log.Debug("cannot remove the files of an upgrade", "err", err)
+		u.proc.Log.Debug("cannot remove the files of an upgrade", "error", err)
 	}
 }

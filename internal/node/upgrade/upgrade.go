@@ -222,7 +222,7 @@ func (u *Upgrader) discardLeftover(ctx context.Context) {
 		err := u.discard(ctx)
 		u.clean = err == nil
 		if err != nil {
-			u.proc.Log.Debug("cannot remove the leftover of an upgrade", "err", err)
+			u.proc.Log.Debug("cannot remove the leftover of an upgrade", "error", err)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func (b *backend) settle() {
 			return
 		} else if err != nil { // the owner's role may lack a right
 			b.pinned = true
-			b.group.pool.o.Log.Warn("cannot inspect a pooled session, so it keeps its server connection", "role", b.group.role, "err", err)
+			b.group.pool.o.Log.Warn("cannot inspect a pooled session, so it keeps its server connection", "role", b.group.role, "error", err)
 		}
 	}
 	b.scanned, b.owner.ledger.dirty = nil, false

@@ -55,7 +55,7 @@ func (c *client) streamParse(head []byte, size int) error {
 		return ownError(protocolViolation, "invalid Parse message")
 	}
 	if file.err != nil {
-		c.pool.o.Log.Warn("cannot save a long statement, so it cannot move to another server connection; set --state to a writable directory", "err", file.err)
+		c.pool.o.Log.Warn("cannot save a long statement, so it cannot move to another server connection; set --state to a writable directory", "error", file.err)
 	}
 	found := text.end()
 	c.mu.Lock()

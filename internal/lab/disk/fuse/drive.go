@@ -197,7 +197,7 @@ func (d *Drive) tick() {
 		err := f.s.Tick(now())
 		f.background(false)
 		if err != nil && !f.s.Dead() && !failed {
-			d.cfg.Log.Error("background write-back failed", "err", err)
+			d.cfg.Log.Error("background write-back failed", "error", err)
 		}
 		failed = err != nil
 	}

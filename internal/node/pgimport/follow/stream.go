@@ -214,7 +214,7 @@ func explainFailure(s *session.Session, err error) error {
 		}
 		err = &ApplyError{text}
 	}
-	s.Log.Warn("import replication stopped", "err", err)
+	s.Log.Warn("import replication stopped", "error", err)
 	return err
 }
 
