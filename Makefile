@@ -39,7 +39,8 @@ release: ## dist, the Helm chart and the images (needs buildah and helm); IMAGE=
 cross: ## build the client commands for macOS as bin/holdfast-darwin-arm64
 	GOOS=darwin GOARCH=arm64 go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BIN)-darwin-arm64 ./cmd/holdfast
 
-docs: build ## regenerate docs/reference/cli.md from the help texts
+docs: build ## regenerate the command reference, and the alarms' tables and alert rules
+	go test ./internal/alarm -run TestGenerated -rewrite
 	$(BIN) reference > docs/reference/cli.md
 
 docs-check: build ## fail if docs/reference/cli.md is out of date

@@ -60,7 +60,8 @@ func standard(path string) bool { return !strings.Contains(strings.SplitN(path, 
 // onlyStandard import the standard library and what is named beside them.
 var onlyStandard = map[string][]string{
 	"internal/cluster/change": {"internal/cluster"},
-	"internal/cluster":        nil,
+	"internal/cluster":        {"internal/alarm"},
+	"internal/alarm":          nil,
 	"internal/lab/disk":       nil, // the pure model; its subpackages are adapters
 	"internal/lab/history":    nil,
 	"internal/lab/result":     {"internal/sys/atomicfile", "internal/measure/stats", "internal/text/jsonsize"},
@@ -133,7 +134,7 @@ func TestLayers(t *testing.T) {
 			if i == module+"internal/node" && !in(p.ImportPath, runsAgent) {
 				t.Errorf("%s imports the agent: use node/api", p.ImportPath)
 			}
-			if in(p.ImportPath, shared) && within(i, "internal") && !in(i, shared) && i != module+"internal/cluster" {
+			if in(p.ImportPath, shared) && within(i, "internal") && !in(i, shared) && i != module+"internal/cluster" && i != module+"internal/alarm" {
 				t.Errorf("%s is shared and imports %s", p.ImportPath, i)
 			}
 		}

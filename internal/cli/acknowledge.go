@@ -12,13 +12,15 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func newAcknowledgeCmd(env Env) *cobra.Command {
 	var f finder
-	kinds := strings.Join(api.Acknowledgeable, ", ")
+	names := alarm.Names(alarm.OfMembers(func(d alarm.Definition) bool { return d.Acknowledged }))
+	kinds := strings.Join(names, ", ")
 	cmd := &cobra.Command{
 		Use:   "acknowledge ALARM [NODE]",
 		Short: "End an alarm about lost data or configuration",
@@ -30,22 +32,22 @@ do what that text says. Exit code 2 means that a member may still have the alarm
 		Args:    wantArgs(1, 2),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) == 0 {
-				return api.Acknowledgeable, cobra.ShellCompDirectiveNoFileComp
+				return names, cobra.ShellCompDirectiveNoFileComp
 			}
 			return completeNodes(env, &f)(cmd, args[1:], prefix)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !slices.Contains(api.Acknowledgeable, args[0]) {
+			if !slices.Contains(names, args[0]) {
 				return fmt.Errorf("%q cannot be acknowledged: give one of %s. Other alarms end with their cause; see docs/cluster/troubleshooting.md", args[0], kinds)
 			}
-			return acknowledge(cmd.Context(), env, &f, args[0], args[1:])
+			return acknowledge(cmd.Context(), env, &f, alarm.Kind(args[0]), args[1:])
 		},
 	}
 	f.flags(cmd)
 	return cmd
 }
 
-func acknowledge(ctx context.Context, env Env, f *finder, kind string, node []string) error {
+func acknowledge(ctx context.Context, env Env, f *finder, kind alarm.Kind, node []string) error {
 	var target cluster.Command
 	s, err := resolveTarget(ctx, env, f, &target, node)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/shrink"
@@ -124,7 +125,7 @@ func releaseWAL(ctx context.Context, env Env, f *finder, yes bool) error {
 	if err := f.call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
 		return err
 	}
-	if s.PrimaryAlarm("archive-failing")+s.PrimaryAlarm("archive-command-failing")+s.PrimaryAlarm("archive-diverged") == "" {
+	if s.PrimaryAlarm(alarm.ArchiveFailing)+s.PrimaryAlarm(alarm.ArchiveCommandFailing)+s.PrimaryAlarm(alarm.ArchiveDiverged) == "" {
 		return withCode(exitRefused, errors.New("nothing was released: no alarm says that the archive fails, and a working archive frees that WAL by itself"))
 	}
 	if err := confirm(env, yes, "This gives up the WAL that is not archived. No later time can be restored until the archive has a new base backup."); err != nil {

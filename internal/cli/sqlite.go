@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite"
@@ -204,7 +205,7 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 		fmt.Fprintln(w, "Its database file keeps those commits.")
 	}
 	if p.Silence != "" {
-		fmt.Fprintln(w, termtext.Clean("ALARM "+replica.AlarmApplication+": "+p.Silence))
+		fmt.Fprintln(w, termtext.Clean("ALARM "+string(alarm.SQLiteApplication)+": "+p.Silence))
 	}
 	if !p.Supervised {
 		fmt.Fprintln(w, "This host runs without --exec: start the application now.")
@@ -290,7 +291,7 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 		fmt.Fprintf(w, "Healthy: the replica is %.2f s behind the primary.\n", s.Lag)
 	}
 	for _, a := range s.Alarms {
-		fmt.Fprintln(w, termtext.Clean("ALARM "+a.Name+": "+a.Message))
+		fmt.Fprintln(w, termtext.Clean("ALARM "+a.String()))
 	}
 	if len(s.Hosts) == 0 { // an emptied prefix names no primary
 		return

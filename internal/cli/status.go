@@ -14,14 +14,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
-	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
-	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -141,11 +138,11 @@ func statusSummary(s api.Status) string {
 		state = "primary UNREACHABLE from here"
 	case !s.Open && s.WritesFail == "":
 		state = "NOT accepting writes"
-	case s.PrimaryAlarm(cluster.AlarmStalled.String()) != "":
+	case s.PrimaryAlarm(alarm.Stalled) != "":
 		state = "commits BLOCKED waiting for standbys"
 	case !s.Open:
 		state = "NOT accepting writes"
-	case s.PrimaryAlarm(maintainer.AlarmReadOnly.String()) != "":
+	case s.PrimaryAlarm(alarm.ReadOnly) != "":
 		state = "READ-ONLY by default"
 	case s.Writes().Answer == api.No:
 		state = "running, but applications CANNOT WRITE"
@@ -235,8 +232,8 @@ func memberTable(members []api.Member, verbose bool) string {
 
 // statusAlarms lists each cause with its symptoms below it. The effects of planned work are no alarms.
 func statusAlarms(s api.Status) (lines []string) {
-	line := func(member, kind, text string) string {
-		if kind == status.AlarmFailoverNotReady.String() {
+	line := func(member string, kind alarm.Kind, text string) string {
+		if kind == alarm.FailoverNotReady {
 			text = strings.TrimSuffix(text, ": "+s.FailoverReason) // shown in the summary
 		}
 		return strings.TrimPrefix(fmt.Sprintf("%s: %s [%s]", member, text, kind), ": ")
@@ -247,10 +244,10 @@ func statusAlarms(s api.Status) (lines []string) {
 		hasAlarm := false // otherwise the table and the notes say it all
 		for _, f := range append([]notify.Fault{incident.Fault}, incident.Symptoms...) {
 			// `cluster stop` tells people to keep the disks while an archive alarm shows.
-			explained := f.Planned != "" && f.Kind != faults.ArchiveFailing
+			explained := f.Planned != "" && f.Kind != alarm.ArchiveFailing
 			covered[f.Key] = true
 			if !explained && f.Except == "" {
-				parts, hasAlarm = append(parts, line(f.Node, f.Kind, f.Text)), hasAlarm || alarm.OfMember(f.Kind)
+				parts, hasAlarm = append(parts, line(f.Node, f.Kind, f.Text)), hasAlarm || !slices.Contains(alarm.Derived.Kinds, f.Kind)
 			}
 		}
 		if hasAlarm {
@@ -259,7 +256,7 @@ func statusAlarms(s api.Status) (lines []string) {
 	}
 	for _, m := range s.Members {
 		for _, kind := range s.AlarmKinds(m) {
-			if !covered[kind] && !covered[kind+"/"+m.Node] {
+			if !covered[string(kind)] && !covered[string(kind)+"/"+m.Node] {
 				lines = append(lines, line(m.Node, kind, m.Alarms[kind]))
 			}
 		}
@@ -278,7 +275,7 @@ func statusNotes(s api.Status) []string {
 	var notes settingsNotes
 	for _, m := range s.Members {
 		notes.add(m.Node, m.SettingsStatus)
-		if m.Overloaded != "" && m.Alarms[api.AlarmOverloaded.String()] == "" {
+		if m.Overloaded != "" && m.Alarms[alarm.Overloaded] == "" {
 			lines = append(lines, m.Node+": "+m.Overloaded)
 		}
 	}

@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 func TestAmnesiacAlarmEnds(t *testing.T) {
@@ -23,9 +25,9 @@ func TestAmnesiacAlarmEnds(t *testing.T) {
 	} {
 		m := &machine{State: State{amnesiacs: []Member{b}, now: c.after, cluster: ClusterState{Nodes: c.nodes, S: c.s},
 			peers: []peer{{id: "b", heard: true, heardAt: c.after, hb: Heartbeat{Member: Member{Node: "b", Incarnation: c.incarnation}}}}}}
-		m.alarm(AlarmAmnesiac, true, "b")
+		m.alarm(alarm.Amnesiac, true, "b")
 		m.endAmnesia()
-		if (m.alarms == 0) != c.ends {
+		if (len(m.alarms) == 0) != c.ends {
 			t.Errorf("%s: alarms are %b", c.name, m.alarms)
 		}
 	}
@@ -43,7 +45,7 @@ func TestFormerLeaderEndsAmnesiacAlarm(t *testing.T) {
 	}
 	m.peers[0].hb.Member.Incarnation++
 	m.electStep()
-	if len(m.out) != 1 || m.out[0] != (Alarm{Kind: AlarmAmnesiac, Resolved: true}) {
+	if len(m.out) != 1 || m.out[0] != (Alarm{Kind: alarm.Amnesiac, Resolved: true}) {
 		t.Errorf("after the rebuild, the effects are %v", m.out)
 	}
 }

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 type verdict uint8
@@ -127,7 +129,7 @@ func (m *machine) choose(reports []Report, hint NodeID) choice {
 	if len(amnesiacs) > 0 {
 		m.amnesiacs, m.amnesiaAt = amnesiacs, m.now
 	}
-	m.alarmf(AlarmAmnesiac, len(lost) > 0, "lost flushed WAL (disk ignores fsync, or a snapshot was restored): ", strings.Join(lost, ", "))
+	m.alarmf(alarm.Amnesiac, len(lost) > 0, "lost flushed WAL (disk ignores fsync, or a snapshot was restored): ", strings.Join(lost, ", "))
 	if r, ok := m.mayRename(all, hint); ok {
 		c.verdict, c.member = rename, r
 		return c

@@ -1,6 +1,10 @@
 package cluster
 
-import "time"
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
+)
 
 // Effect is something to be done. Effects of one step are begun in their order,
 // and each file operation is complete before the next effect begins; those with
@@ -212,10 +216,10 @@ type EndSenders struct{ Member Member }
 
 // Alarm tells people that something holds, or no longer does.
 type Alarm struct {
-	Kind AlarmKind
+	Kind alarm.Kind
 	On   bool
 	Text string
-	// Resolved tells the end of AlarmAmnesiac's cause from the end of this node's part in the election.
+	// Resolved tells the end of alarm.Amnesiac's cause from the end of this node's part in the election.
 	Resolved bool
 }
 
@@ -264,53 +268,10 @@ func (EndSenders) effect()         {}
 func (Alarm) effect()              {}
 func (Answer) effect()             {}
 
-// AlarmKind is one condition that people are told of.
-type AlarmKind uint8
-
-const (
-	AlarmDegraded        AlarmKind = iota // commits are confirmed by this primary alone
-	AlarmStalled                          // commits wait: whom for is in the text
-	AlarmAmnesiac                         // a member holds less than it had confirmed
-	AlarmDuplicateName                    // two receivers under one name, or a stranger under a member's
-	AlarmReloadRejected                   // an error in the settings: reloads apply nothing
-	AlarmNoPromotion                      // an election cannot end: why is in the text
-	AlarmReplayBroken                     // this standby's replay cannot go on
-	AlarmDisk                             // the disk does not answer, or is full
-	AlarmCannotLead                       // named, but the directory does not fit the cluster state
-	AlarmSlotLost                         // a logical slot has a gap: its consumer must start anew
-	AlarmSlotHoldsWAL                     // a slot holds back a lot
-	AlarmShutdownBlocked                  // a stop is held up
-	AlarmWaitCancelled                    // sessions made commits visible that are not confirmed
-	AlarmForeign                          // Postgres was started by somebody else
-	AlarmVoterBehind                      // this voter lost what its peers remember
-	AlarmNoQuorum                         // no majority of the agents, seen from here: nobody can lead
-	alarmEnd
-)
-
-var alarmNames = [alarmEnd]string{"degraded", "stalled", "amnesiac", "duplicate-name", "reload-rejected", "no-promotion",
-	"replay-broken", "disk", "cannot-lead", "slot-lost", "slot-holds-wal", "shutdown-blocked", "wait-cancelled", "foreign",
-	"voter-behind", "no-register"}
-
-func (k AlarmKind) String() string {
-	if k < alarmEnd {
-		return alarmNames[k]
-	}
-	return "unknown alarm"
-}
-
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
 	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{}, PingPostmaster{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, ReplayArchive{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}
-}
-
-// Alarms returns every kind of alarm.
-func Alarms() []AlarmKind {
-	var out []AlarmKind
-	for k := AlarmKind(0); k < alarmEnd; k++ {
-		out = append(out, k)
-	}
-	return out
 }

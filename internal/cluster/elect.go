@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // This file is the raft leader's part: suspect, raise the epoch, recruit, name.
@@ -44,8 +46,8 @@ func (m *machine) endAmnesia() {
 	}
 	if len(m.amnesiacs) > 0 && !slices.ContainsFunc(m.amnesiacs, unresolved) {
 		m.amnesiacs = nil
-		m.alarms &^= 1 << AlarmAmnesiac
-		m.emit(Alarm{Kind: AlarmAmnesiac, Resolved: true})
+		m.alarms = m.alarms.with(alarm.Amnesiac, false)
+		m.emit(Alarm{Kind: alarm.Amnesiac, Resolved: true})
 	}
 }
 
@@ -67,7 +69,7 @@ func (m *machine) electStep() {
 		if m.is(StaleReport) {
 			m.elect.reports = old
 		}
-		m.alarm(AlarmNoPromotion, false, "")
+		m.alarm(alarm.NoPromotion, false, "")
 	}
 	switch {
 	case m.prop.id != 0 || m.now < m.elect.nextAt:
@@ -323,7 +325,7 @@ func (m *machine) decide() {
 		return
 	}
 	if len(m.elect.reports) == 0 {
-		m.alarm(AlarmNoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
+		m.alarm(alarm.NoPromotion, m.now-m.elect.since > m.cfg.Timing.Retry, "restart election, no standby responded")
 		return
 	}
 	c, awaitsSound := m.preferSound(m.choose(m.elect.reports, m.elect.hint))
@@ -357,10 +359,10 @@ func (m *machine) decide() {
 		}
 	}
 	stuck := (c.verdict == tooFew || c.verdict == blocked) && m.now-m.elect.since > m.cfg.Timing.Retry
-	if stuck && c.verdict == tooFew && m.alarms&(1<<AlarmNoPromotion) == 0 {
+	if stuck && c.verdict == tooFew && !m.alarms.has(alarm.NoPromotion) {
 		c.why += "; missing: " + m.unreported()
 	}
-	m.alarm(AlarmNoPromotion, stuck, c.why)
+	m.alarm(alarm.NoPromotion, stuck, c.why)
 }
 
 // awaitsTarget reports whether the target of a switchover is alive and has yet to report.

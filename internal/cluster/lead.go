@@ -1,6 +1,10 @@
 package cluster
 
-import "time"
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
+)
 
 // This file takes an elected primary to the point where it accepts writes.
 
@@ -141,7 +145,7 @@ func (m *machine) allowClients() {
 // leadEnd is for a node that no longer leads. Its Postgres is stopped by fence.
 func (m *machine) leadEnd() {
 	if m.known && m.cluster.Primary != m.self() {
-		m.alarm(AlarmCannotLead, false, "") // it need not any more
+		m.alarm(alarm.CannotLead, false, "") // it need not any more
 	}
 	if m.lead.phase == leadOff {
 		return
@@ -149,8 +153,8 @@ func (m *machine) leadEnd() {
 	m.emit(RejectClients{})
 	m.lead = lead{broken: m.lead.broken}
 	m.sync = syncing{}
-	m.alarm(AlarmStalled, false, "")
-	m.alarm(AlarmDegraded, false, "")
+	m.alarm(alarm.Stalled, false, "")
+	m.alarm(alarm.Degraded, false, "")
 }
 
 // settle writes the cluster state unchanged: once that is committed or refused,
@@ -236,7 +240,7 @@ func (m *machine) asked() bool {
 func (m *machine) cannotLead(why string) {
 	m.lead.broken = m.now + 4*m.cfg.Timing.Retry // then it is looked at again
 	m.mark(MarkCannotLead)
-	m.alarm(AlarmCannotLead, true, why)
+	m.alarm(alarm.CannotLead, true, why)
 }
 
 func (m *machine) leadStarted(kind opKind, e Done) {
@@ -263,7 +267,7 @@ func (m *machine) leadStarted(kind opKind, e Done) {
 		}
 	}
 	m.lead.broken = 0
-	m.alarm(AlarmCannotLead, false, "")
+	m.alarm(alarm.CannotLead, false, "")
 }
 
 func (m *machine) writeRow() {

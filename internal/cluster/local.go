@@ -1,5 +1,7 @@
 package cluster
 
+import "github.com/holdfast-db/holdfast/internal/alarm"
+
 // This file is about the local instance: who may have it run, and as what.
 
 // done takes the answer to an effect.
@@ -103,7 +105,7 @@ func (m *machine) fence() {
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Running {
 		return
 	}
-	m.alarm(AlarmForeign, m.pg.Foreign, "Postgres was not started by this agent: run `systemctl mask postgresql`")
+	m.alarm(alarm.Foreign, m.pg.Foreign, "Postgres was not started by this agent: run `systemctl mask postgresql`")
 	n, member := m.cluster.Node(m.cfg.Self)
 	if m.known && !member {
 		m.stop(false) // it has left the cluster

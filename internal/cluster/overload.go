@@ -1,6 +1,10 @@
 package cluster
 
-import "time"
+import (
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
+)
 
 // This file judges this node's own host: whether a late write probe means a hung server or an
 // overloaded one, and whether a failover would help. Clients bring their load to the next primary.
@@ -147,7 +151,7 @@ func (m *machine) probeEnded(e Probed) {
 // probed takes the verdict on the write probe.
 func (m *machine) probed(ok bool) {
 	m.probeOK = ok
-	m.alarm(AlarmDisk, !ok || m.pg.Exists && !m.pg.Headroom, "a test write timed out, or the disk is full")
+	m.alarm(alarm.Disk, !ok || m.pg.Exists && !m.pg.Headroom, "a test write timed out, or the disk is full")
 	if to := m.answering(); !ok && m.leader && to != "" {
 		m.emit(TransferLeadership{To: to}) // whoever leads needs a disk that answers
 	}

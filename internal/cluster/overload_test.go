@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 func TestLateProbe(t *testing.T) {
@@ -123,7 +125,7 @@ func TestBacklogStallsCommits(t *testing.T) {
 			m.linksSeen()
 			m.tellStall()
 		}
-		if stalled := m.alarms&(1<<AlarmStalled) != 0; stalled != want || !m.link(b).ok {
+		if stalled := m.alarms.has(alarm.Stalled); stalled != want || !m.link(b).ok {
 			t.Errorf("%d s behind: stalled is %v, and the stream is %+v", behind, stalled, m.link(b))
 		}
 	}

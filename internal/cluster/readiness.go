@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // FailoverObstacle says why writes would not resume automatically if the primary's host failed
@@ -23,7 +25,7 @@ func (s State) UrgentObstacle(silent ...NodeID) string {
 	switch {
 	case !m.known:
 		return "the cluster state has not been read"
-	case m.alarms&(1<<AlarmNoQuorum) != 0 && m.version > m.cluster.Version:
+	case m.alarms.has(alarm.NoQuorum) && m.version > m.cluster.Version:
 		return "this agent cannot read the current cluster state"
 	case m.cluster.Upgrade.RejectsClients():
 		return "a major upgrade is in progress"
@@ -211,7 +213,7 @@ func (m *machine) commitObstacle() string {
 
 // StalledFor returns how long commits have been blocked on this primary, or 0.
 func (s State) StalledFor() time.Duration {
-	if s.alarms&(1<<AlarmStalled) == 0 || s.sync.short == 0 {
+	if !s.alarms.has(alarm.Stalled) || s.sync.short == 0 {
 		return 0
 	}
 	return s.now - s.sync.short

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // This file tells a slow host from a dead one. A host without power is silent on every channel at
@@ -247,7 +249,7 @@ func (m *machine) raftMerelySlow() bool {
 
 // raftMayCatchUp reports whether load explains that the cluster state has been unread for that long.
 func (m *machine) raftMayCatchUp(unread time.Duration) bool {
-	return m.loadExplainsNoQuorum() && unread < m.cfg.Timing.overloadLimit()/2 && m.alarms&(1<<AlarmNoQuorum) == 0
+	return m.loadExplainsNoQuorum() && unread < m.cfg.Timing.overloadLimit()/2 && !m.alarms.has(alarm.NoQuorum)
 }
 
 // raftFailsAfter is how many reads in a row go unanswered only if Raft keeps losing its leader.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // Config is constant within one agent process.
@@ -78,7 +80,7 @@ type State struct {
 	follow    following
 	rec       recruiting
 	elect     election
-	amnesiacs []Member // whom AlarmAmnesiac named at amnesiaAt
+	amnesiacs []Member // whom alarm.Amnesiac named at amnesiaAt
 	amnesiaAt time.Duration
 	streak    electionStreak
 	restart   standbyRestart
@@ -97,7 +99,7 @@ type State struct {
 	hand      handover
 	startBy   time.Duration // until then our Postgres starts by announcement, and nobody need take over
 	voter     voting
-	alarms    uint32
+	alarms    alarmSet
 	askedAt   time.Duration
 	deadAt    time.Duration // since when our Postgres has been down although we lead; 0: up
 	orders    []Command
@@ -288,7 +290,7 @@ type View struct {
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
 	Space        SpaceView
-	Alarms       []AlarmKind
+	Alarms       []alarm.Kind
 	Marks        uint64 // bits by Mark
 }
 
@@ -305,11 +307,7 @@ func (s State) View() View {
 	if s.rec.stage == recDone {
 		v.Recruited = s.rec.epoch
 	}
-	for k := AlarmKind(0); k < alarmEnd; k++ {
-		if s.alarms&(1<<k) != 0 {
-			v.Alarms = append(v.Alarms, k)
-		}
-	}
+	v.Alarms = s.alarms
 	return v
 }
 

@@ -1,6 +1,10 @@
 package cluster
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
+)
 
 // Step takes one event and says what is to be done. It never changes s.
 func Step(s State, ev Event) (State, []Effect) {
@@ -25,8 +29,8 @@ func Step(s State, ev Event) (State, []Effect) {
 		if e.Leads {
 			m.startRead()
 		} else { // whoever leads next sees for himself
-			m.alarm(AlarmNoPromotion, false, "")
-			m.alarm(AlarmAmnesiac, false, "")
+			m.alarm(alarm.NoPromotion, false, "")
+			m.alarm(alarm.Amnesiac, false, "")
 		}
 	case Applied:
 		m.hears(e.Epoch)
@@ -268,11 +272,25 @@ func (m *machine) reconcile() {
 	m.upkeep()
 }
 
-func (m *machine) alarm(k AlarmKind, on bool, text string) {
-	if on == (m.alarms&(1<<k) != 0) {
+// alarmSet is sorted. Copies of a State share it, so it is replaced and never changed.
+type alarmSet []alarm.Kind
+
+func (s alarmSet) has(k alarm.Kind) bool { return slices.Contains(s, k) }
+
+func (s alarmSet) with(k alarm.Kind, on bool) alarmSet {
+	s = slices.DeleteFunc(slices.Clone(s), func(other alarm.Kind) bool { return other == k })
+	if on {
+		s = append(s, k)
+		slices.Sort(s)
+	}
+	return s
+}
+
+func (m *machine) alarm(k alarm.Kind, on bool, text string) {
+	if on == m.alarms.has(k) {
 		return
 	}
-	m.alarms ^= 1 << k
+	m.alarms = m.alarms.with(k, on)
 	if !on {
 		text = ""
 	}
@@ -280,8 +298,8 @@ func (m *machine) alarm(k AlarmKind, on bool, text string) {
 }
 
 // alarmf is alarm with a text that is put together only when it is told.
-func (m *machine) alarmf(k AlarmKind, on bool, text, what string) {
-	if on != (m.alarms&(1<<k) != 0) {
+func (m *machine) alarmf(k alarm.Kind, on bool, text, what string) {
+	if on != m.alarms.has(k) {
 		m.alarm(k, on, text+what)
 	}
 }
@@ -350,7 +368,7 @@ func (m *machine) healthy() bool {
 // misses reports whether this standby has long been unable to read the outcome of an election.
 // If it was elected, it will never know.
 func (m *machine) misses(election Epoch) bool {
-	return m.alarms&(1<<AlarmNoQuorum) != 0 && !m.pg.Primary && election > m.cluster.Epoch
+	return m.alarms.has(alarm.NoQuorum) && !m.pg.Primary && election > m.cluster.Epoch
 }
 
 // announced says that our Postgres is down, or comes up, because somebody wanted that.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // This file changes S and k, always so that for every SSN in force anywhere
@@ -145,14 +147,14 @@ func (m *machine) tellStall() {
 		m.sync.short = max(m.now, 1)
 	}
 	stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow()
-	if stalled = m.trackBacklog() > m.cfg.Timing.SlowLimit() || stalled; stalled != (m.alarms&(1<<AlarmStalled) != 0) {
+	if stalled = m.trackBacklog() > m.cfg.Timing.SlowLimit() || stalled; stalled != m.alarms.has(alarm.Stalled) {
 		text := "commits are blocked waiting for " + m.steady().String()
 		if m.overloaded() {
 			text += ", probably because this host is overloaded"
 		}
-		m.alarm(AlarmStalled, stalled, text)
+		m.alarm(alarm.Stalled, stalled, text)
 	}
-	m.alarm(AlarmDegraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
+	m.alarm(alarm.Degraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
 }
 
 // trackBacklog returns for at least how long commits have waited, although standbys may make progress.

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // slotWarning is when a slot that holds WAL back is told of; long before the
@@ -16,18 +18,18 @@ const cancelsTold = time.Hour
 // upkeep repairs what is ours and tells of what only people can repair.
 func (m *machine) upkeep() {
 	unread := m.now - m.contact - m.cfg.Timing.SelfFence // at rest it is read now and then only
-	m.alarm(AlarmNoQuorum, m.known && unread > 8*m.cfg.Timing.Suspect && !m.raftMayCatchUp(unread), "no Raft quorum: this agent cannot reach a majority of the members")
+	m.alarm(alarm.NoQuorum, m.known && unread > 8*m.cfg.Timing.Suspect && !m.raftMayCatchUp(unread), "no Raft quorum: this agent cannot reach a majority of the members")
 	if m.cfg.Witness || !m.pgKnown || !m.pg.Exists {
 		return
 	}
-	m.alarm(AlarmReloadRejected, m.pg.ReloadRejected, "Postgres rejected a configuration reload: check pg_file_settings and pg_hba_file_rules")
-	m.alarmf(AlarmShutdownBlocked, m.pg.ShutdownBlocked != "" && !m.stoppingForLimits(), "shutdown is blocked by ", m.pg.ShutdownBlocked)
+	m.alarm(alarm.ReloadRejected, m.pg.ReloadRejected, "Postgres rejected a configuration reload: check pg_file_settings and pg_hba_file_rules")
+	m.alarmf(alarm.ShutdownBlocked, m.pg.ShutdownBlocked != "" && !m.stoppingForLimits(), "shutdown is blocked by ", m.pg.ShutdownBlocked)
 	remade := m.op.kind == opRewind || m.op.kind == opReclone
-	m.alarm(AlarmReplayBroken, !m.pg.Primary && !remade && m.pg.Replayable < m.pg.End, "WAL replay is stuck: this standby cannot be promoted")
+	m.alarm(alarm.ReplayBroken, !m.pg.Primary && !remade && m.pg.Replayable < m.pg.End, "WAL replay is stuck: this standby cannot be promoted")
 	if m.pg.WaitsCancelled != m.cancels {
 		m.cancels, m.cancelsAt = m.pg.WaitsCancelled, m.now
 	}
-	m.alarm(AlarmWaitCancelled, m.cancels > 0 && m.now-m.cancelsAt < cancelsTold, "sessions cancelled their wait for synchronous replication: their commits are visible but may not be replicated")
+	m.alarm(alarm.WaitCancelled, m.cancels > 0 && m.now-m.cancelsAt < cancelsTold, "sessions cancelled their wait for synchronous replication: their commits are visible but may not be replicated")
 	if m.pg.Running && len(m.pg.Senders) > 0 {
 		m.names()
 	}
@@ -43,8 +45,8 @@ func (m *machine) upkeep() {
 			heavy = s.Name + " retains " + strconv.FormatInt(s.Kept>>20, 10) + " MB"
 		}
 	}
-	m.alarmf(AlarmSlotLost, lost != "", "a logical slot lost WAL; resynchronize its consumer: ", lost)
-	m.alarmf(AlarmSlotHoldsWAL, heavy != "", "slot ", heavy)
+	m.alarmf(alarm.SlotLost, lost != "", "a logical slot lost WAL; resynchronize its consumer: ", lost)
+	m.alarmf(alarm.SlotHoldsWAL, heavy != "", "slot ", heavy)
 }
 
 // names ends both streams where two use one member's name: neither can be told
@@ -54,12 +56,12 @@ func (m *machine) names() {
 	for _, l := range m.sync.links {
 		if l.twice {
 			twice = true
-			if m.alarms&(1<<AlarmDuplicateName) == 0 {
+			if !m.alarms.has(alarm.DuplicateName) {
 				m.emit(EndSenders{Member: l.member})
 			}
 		}
 	}
-	m.alarm(AlarmDuplicateName, twice, "two replication connections use the same member name")
+	m.alarm(alarm.DuplicateName, twice, "two replication connections use the same member name")
 }
 
 // keepSlots has a slot for every other member, on members too: whoever is

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // This file decides when a node votes, and keeps Raft's voters equal to the cluster state's.
@@ -42,7 +44,7 @@ func (m *machine) startVoter(id uint64, fresh bool) {
 		m.voter.index = 0
 	}
 	m.voter.asking, m.voter.joining, m.voter.patient = false, false, false
-	m.alarm(AlarmVoterBehind, false, "")
+	m.alarm(alarm.VoterBehind, false, "")
 	m.emit(StartVoter{Voter: id, Fresh: fresh})
 }
 
@@ -111,7 +113,7 @@ func (m *machine) remember(from NodeID, r Remember) {
 // rejoin gives up the voter on disk, and asks to be admitted under a new ID.
 func (m *machine) rejoin() {
 	m.mark(MarkVoterBehind)
-	m.alarm(AlarmVoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter. "+
+	m.alarm(alarm.VoterBehind, true, "this node's Raft log is older than its peers last saw; it will rejoin as a new voter. "+
 		"If most members have this alarm, none can: stop their agents, and run `holdfast cluster recover` on a member without it")
 	m.voter.asking, m.voter.joining = false, true
 }

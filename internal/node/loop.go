@@ -7,12 +7,11 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
-	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/rollback"
@@ -306,14 +305,12 @@ func (l *eventLoop) tellGuard(v cluster.View) {
 	}
 }
 
-var alarmZoneDegraded = alarm.Define("zone-degraded")
-
 func (l *eventLoop) checkZones(v cluster.View) {
 	text := ""
 	if api.CrossZoneOf(v.ClusterState, v.Open, false) == api.CrossZoneDegraded {
 		text = "no synchronous standby in another zone: new commits would not survive the loss of the primary's zone"
 	}
-	l.Alarms.Set(alarmZoneDegraded, text)
+	l.Alarms.Set(alarm.ZoneDegraded, text)
 }
 
 // wake signals a channel with a buffer of one and never blocks.
@@ -337,5 +334,5 @@ func (l *eventLoop) checkAgent() cluster.AgentChecked {
 	if expired := certwatch.Expired(l.host.certs.List(), time.Now()); expired != "" || l.inst != nil {
 		return cluster.AgentChecked{CannotStart: expired, ProxyBlocked: l.proxies.hub.Blocked(l.Config.Node)}
 	}
-	return cluster.AgentChecked{CannotStart: l.Alarms.Active()[checker.AlarmConfigInvalid.String()], OnlyAtStart: true}
+	return cluster.AgentChecked{CannotStart: l.Alarms.Active()[alarm.ConfigInvalid], OnlyAtStart: true}
 }

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
@@ -59,7 +59,7 @@ func (r *reloader) watchNodeFile(ctx context.Context) {
 		if r.inst != nil {
 			r.inst.ReportNodeFile(invalid)
 		} else {
-			r.Alarms.Set(checker.AlarmConfigInvalid, invalid)
+			r.Alarms.Set(alarm.ConfigInvalid, invalid)
 		}
 		atStart = slices.DeleteFunc(atStart, func(key string) bool { return err != nil || key == "members" && !r.membersMatter(next) })
 		r.pendingRestart.Store(&atStart)

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
@@ -154,7 +154,7 @@ func (n *node) makeWay(ctx context.Context, err, last error) error {
 		return n.rejoin(ctx)
 	case is(errEmptyFile): // of a host that lost the race for the first epoch
 	case is(localfile.ErrStale), copied:
-		n.Log.Warn("local file is not the newest state", "hint", plan.RollbackHint)
+		n.Log.Warn("local file is not the newest state", "hint", alarm.SQLiteRollbackHint)
 	case n.Dir.Role == replica.RolePrimary && (is(localfile.ErrForeign) || is(dbfile.ErrNotDatabase) || is(dbfile.ErrCorrupt)) && n.canRestore(ctx):
 		n.Log.Warn("local file is no longer the database", "error", err)
 	default:

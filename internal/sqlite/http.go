@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
@@ -101,8 +102,8 @@ func (n *node) collect(out chan<- prometheus.Metric) {
 	gauge("txid", "The last transaction read back from the bucket, or applied to the standby.", float64(h.TXID))
 	gauge("lag_seconds", "How far the bucket is behind the primary, or the standby behind the bucket.", h.Lag)
 	gauge("local_bytes", "Size of the state directory, including files that wait for upload.", float64(n.stateSize()))
-	for _, name := range health.AlarmNames {
-		labels["alarm"] = name
+	for _, name := range alarm.SQLite.Kinds {
+		labels["alarm"] = string(name)
 		gauge("alarm", "1 while the alarm is raised.", flag[h.Has(name)])
 	}
 }

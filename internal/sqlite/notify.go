@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io/fs"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -23,7 +23,7 @@ func (n *node) tellOutage(ctx context.Context) {
 	if n.Notices == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, notify.Gather+alerts.ExitDelay)
+	ctx, cancel := context.WithTimeout(ctx, alarm.UsualDelay+alerts.ExitDelay)
 	defer cancel()
 	defer n.ReportHealth(health.Starting)
 	_ = wait.Until(ctx, roleRetry, func() bool {
@@ -32,7 +32,7 @@ func (n *node) tellOutage(ctx context.Context) {
 			return true
 		}
 		n.ReportWaiting(err)
-		return !n.Notices.Owes(replica.AlarmNoRole)
+		return !n.Notices.Owes(alarm.SQLiteNoRole)
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -173,7 +174,7 @@ func TestBusyStandbyWatchesThePrimary(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		var n *node
 		w.do(func() { n = newcomer.boot.node })
-		if h := n.CurrentHealth(); !h.Has(replica.AlarmNoPrimary) || h.Ready {
+		if h := n.CurrentHealth(); !h.Has(alarm.SQLiteNoPrimary) || h.Ready {
 			t.Errorf("seed %d: %+v", seed, h)
 		}
 	})

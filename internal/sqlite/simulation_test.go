@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
@@ -337,7 +338,7 @@ func TestRestartDuringItsHandoverRaisesNoAlarm(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 			var n *node
 			w.do(func() { n = primary.boot.node })
-			if h := n.CurrentHealth(); h.Has(replica.AlarmNoRole) {
+			if h := n.CurrentHealth(); h.Has(alarm.SQLiteNoRole) {
 				t.Fatalf("seed %d: %v", seed, h.Alarms)
 			}
 		}

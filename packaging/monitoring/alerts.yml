@@ -51,6 +51,7 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} has fewer synchronous standbys than within the last day."
 
+      # generated from internal/alarm
       - alert: HoldfastCriticalAlarm
         expr: holdfast_alarm{kind=~"amnesiac|archive-diverged|archive-gap|archive-unrestorable|backup-verify-failed|cannot-lead|commits-lost|connections-full|data-set-aside|data-went-back|databases-read-only|disk|disk-reserve|duplicate-name|hook-failed|locale-missing|logins-fail|no-promotion|no-register|pages-damaged|preload-fails|rows-lost|server-cert|service-update|stalled|wraparound"} == 1
         for: 1m
@@ -64,6 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.cluster }}/{{ $labels.node }} has the alarm {{ $labels.kind }}. Run `holdfast status`."
+      # end of generated
 
       - alert: HoldfastPostgresDown
         expr: holdfast_postgres_running == 0 and on (cluster, node) holdfast_disk_size_bytes{volume="data"}

@@ -4,9 +4,10 @@ groups:
   - name: holdfast-sqlite
     interval: 5s
     rules:
+      # generated from internal/alarm
       # No "for": most scrapes of a crash loop fail. The range bridges them.
       - alert: HoldfastSQLiteAlarm
-        expr: max_over_time(holdfast_sqlite_alarm{alarm="application_failing"}[2m]) == 1
+        expr: max_over_time(holdfast_sqlite_alarm{alarm=~"application_failing"}[2m]) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
@@ -20,19 +21,20 @@ groups:
 
       # A start or a migration raises some of the other alarms for a moment. Keep "for" above the scrape interval.
       - alert: HoldfastSQLiteAlarm
-        expr: holdfast_sqlite_alarm{alarm!~"application_failing|bucket_unreachable|no_role|failover_not_ready|standby_stalled"} == 1
+        expr: holdfast_sqlite_alarm{alarm!~"application_failing|bucket_unreachable|failover_not_ready|no_role|standby_stalled"} == 1
         for: 30s
         labels: {severity: critical, waited: 30s}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
 
-      # A standby's reboot or download raises these, and they cost no commits.
+      # Ordinary work such as a standby's reboot raises these, and they cost no commits.
       - alert: HoldfastSQLiteAlarm
         expr: holdfast_sqlite_alarm{alarm=~"failover_not_ready|standby_stalled"} == 1
         for: 10m
         labels: {severity: critical, waited: 10m}
         annotations:
           summary: "{{ $labels.alarm }} at {{ $labels.instance }}. Run `holdfast sqlite status {{ $labels.replica }}`."
+      # end of generated
 
       - alert: HoldfastSQLiteTwoPrimaries
         expr: sum by (replica) (holdfast_sqlite_primary) > 1

@@ -299,7 +299,7 @@ func (n *node) do(e cluster.Effect) {
 		})
 	case cluster.Alarm:
 		if x.On {
-			w.Cover.Alarms |= 1 << x.Kind
+			w.Cover.Alarms[x.Kind] = true
 		}
 	case cluster.Answer:
 		w.answers = append(w.answers, x)

@@ -282,7 +282,7 @@ func (s *Script) describe(n *node) string {
 		what += ", no agent"
 	}
 	for _, k := range n.st.View().Alarms {
-		what += ", " + k.String()
+		what += ", " + string(k)
 	}
 	if o, overloaded := n.st.Overload(); overloaded && n.alive {
 		what += ", overloaded" + map[bool]string{true: " and kept"}[o.Kept] + map[bool]string{true: " and deposed"}[o.Deposed]

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
@@ -119,7 +120,7 @@ func (n *node) driveUpgrade() {
 	n.call(append(n.hostsOf(n.roster.Hosts), n), func(o *node) {
 		if v := o.st.View(); v.Known && !o.starting && admitEachOther(n, o) {
 			f.Members = append(f.Members, change.UpgradeMember{Node: o.id, Version: v.ClusterState.Version, Busy: v.Busy, Cloning: o.job.cloning, Flushing: o.job.flushing, Postgres: o.look(),
-				Failing: o.cannotClone || slices.Contains(v.Alarms, cluster.AlarmCannotLead)})
+				Failing: o.cannotClone || slices.Contains(v.Alarms, alarm.CannotLead)})
 		}
 	}, func() {
 		n.readState(func(r cluster.ClusterState, ok bool) {

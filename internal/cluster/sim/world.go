@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 )
@@ -345,14 +346,14 @@ type Coverage struct {
 	Interrupted map[change.Step]int // crashes after each step
 	Excused     map[Excuse]int      // runs that needed each excuse
 	Marks       uint64
-	Alarms      uint64
+	Alarms      map[alarm.Kind]bool
 	Steps       int
 	Acked       int
 }
 
 // NewCoverage returns an empty one.
 func NewCoverage() Coverage {
-	return Coverage{Effects: map[string]int{}, Events: map[string]int{}, Interrupted: map[change.Step]int{}, Excused: map[Excuse]int{}}
+	return Coverage{Effects: map[string]int{}, Events: map[string]int{}, Interrupted: map[change.Step]int{}, Excused: map[Excuse]int{}, Alarms: map[alarm.Kind]bool{}}
 }
 
 // Add sums another run's into c.
@@ -370,7 +371,7 @@ func (c *Coverage) Add(o Coverage) {
 		c.Excused[k] += v
 	}
 	c.Marks |= o.Marks
-	c.Alarms |= o.Alarms
+	maps.Copy(c.Alarms, o.Alarms)
 	c.Steps += o.Steps
 	c.Acked += o.Acked
 }
@@ -412,9 +413,9 @@ func (c Coverage) Missing() []string {
 			out = append(out, "place "+k.String())
 		}
 	}
-	for _, k := range cluster.Alarms() {
-		if c.Alarms&(1<<k) == 0 {
-			out = append(out, "alarm "+k.String())
+	for _, k := range alarm.OfMembers(func(d alarm.Definition) bool { return d.Core }) {
+		if !c.Alarms[k] {
+			out = append(out, "alarm "+string(k))
 		}
 	}
 	return out

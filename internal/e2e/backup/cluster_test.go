@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -78,7 +79,7 @@ func (c fixture) awaitArchived() {
 	c.Await("WAL in the archive", func(s api.Status) bool { return s.Archive.StoredLSN >= lsn })
 }
 
-func (c fixture) awaitAlarm(kind string, active bool) {
+func (c fixture) awaitAlarm(kind alarm.Kind, active bool) {
 	c.t.Helper()
 	c.Await(fmt.Sprintf("alarm %s to be %t", kind, active), func(s api.Status) bool {
 		return s.Open && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Alarms[kind] != "" }) == active

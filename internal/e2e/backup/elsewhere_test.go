@@ -25,7 +25,7 @@ import (
 func archiveAlarms(s api.Status) (alarms []string) {
 	for _, m := range s.Members {
 		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
-			if strings.HasPrefix(kind, "archive-") || strings.HasPrefix(kind, "backup-") {
+			if strings.HasPrefix(string(kind), "archive-") || strings.HasPrefix(string(kind), "backup-") {
 				alarms = append(alarms, fmt.Sprintf("%s on %s: %s", kind, m.Node, m.Alarms[kind]))
 			}
 		}

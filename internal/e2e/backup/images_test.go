@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -112,7 +113,7 @@ func (c imaged) switchOver() {
 	c.AwaitHealthy()
 }
 
-func hasAlarm(s api.Status, kind string) bool {
+func hasAlarm(s api.Status, kind alarm.Kind) bool {
 	return slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Alarms[kind] != "" })
 }
 

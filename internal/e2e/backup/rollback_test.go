@@ -23,6 +23,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -76,7 +77,7 @@ func (c fixture) rollBack(n *clustertest.Node, flags ...string) (out rollbackOut
 }
 
 // wantOrders waits until the cluster is healthy with so many orders on every member, and has no alarm or leftover.
-func (c fixture) wantOrders(count int, allowed ...string) {
+func (c fixture) wantOrders(count int, allowed ...alarm.Kind) {
 	c.t.Helper()
 	c.AwaitHealthy()
 	for _, n := range c.Nodes {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -74,7 +75,7 @@ func TestInitSQL(t *testing.T) {
 	r.awaitResult(strings.Replace(r.uri(), "/app?", "/reports?", 1), "TABLE t", "it's $(POD_IP) {{ ä }}")
 }
 
-func (r *release) awaitAlarm(kind, text string) {
+func (r *release) awaitAlarm(kind alarm.Kind, text string) {
 	r.t.Helper()
 	r.await(fmt.Sprintf("the alarm %s with %q", kind, text), func(s api.Status) bool {
 		return slices.ContainsFunc(s.Members, func(m api.Member) bool { return strings.Contains(m.Alarms[kind], text) })

@@ -13,8 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -35,7 +35,7 @@ func (d *drill) awaitWritable() {
 }
 
 // awaitUnwritable also expects a fault of that kind to be sent.
-func (d *drill) awaitUnwritable(n *clustertest.Node, kind, why string) {
+func (d *drill) awaitUnwritable(n *clustertest.Node, kind alarm.Kind, why string) {
 	d.t.Helper()
 	s := d.Await(why, func(s api.Status) bool { return s.Writes().Answer == api.No && strings.Contains(s.Writes().Why, why) })
 	if all := faults.Of(s); !slices.ContainsFunc(all, func(f notify.Fault) bool { return f.Kind == kind }) {
@@ -107,8 +107,8 @@ func TestConnectionLimitReached(t *testing.T) {
 		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT 5")
 		d.awaitUnwritable(n, "connections-full", "the "+kind+"'s CONNECTION LIMIT of 5 is reached")
 		d.awaitAlarm(n, "connections", kind+" app uses")
-		for _, alarm := range []string{"connections", "connections-full"} {
-			d.awaitAlarm(n, alarm, "5 are of role app in database app (application unnamed, from 127.0.0.1)")
+		for _, raised := range []alarm.Kind{"connections", "connections-full"} {
+			d.awaitAlarm(n, raised, "5 are of role app in database app (application unnamed, from 127.0.0.1)")
 		}
 		n.Exec("postgres", "ALTER "+kind+" app CONNECTION LIMIT -1")
 		d.awaitWritable()

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -54,7 +55,7 @@ func (d *drill) awaitNotReady(reason string) {
 }
 
 // awaitAlarm waits for an alarm that contains text, or for it to clear if text is empty.
-func (d *drill) awaitAlarm(n *clustertest.Node, kind, text string) {
+func (d *drill) awaitAlarm(n *clustertest.Node, kind alarm.Kind, text string) {
 	d.t.Helper()
 	d.Await(fmt.Sprintf("alarm %s %q on %s", kind, text, n.Name), func(s api.Status) bool {
 		return slices.ContainsFunc(s.Members, func(m api.Member) bool {

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
@@ -59,7 +60,7 @@ func (s *scenario) awaitReplay() {
 }
 
 // awaitAlarm waits for an alarm that contains text, or for its absence if text is empty.
-func (s *scenario) awaitAlarm(n *clustertest.Node, kind, text string) {
+func (s *scenario) awaitAlarm(n *clustertest.Node, kind alarm.Kind, text string) {
 	s.t.Helper()
 	s.Await(fmt.Sprintf("alarm %s on %s to be %q", kind, n.Name, text), func(status api.Status) bool {
 		return slices.ContainsFunc(status.Members, func(m api.Member) bool {

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/postgres"
@@ -313,7 +314,7 @@ func (h *history) performTogether(first, second *act) {
 func (a *act) performBeside() {
 	undo := a.begin(a)
 	if a.lasting {
-		a.sleep(notify.Gather + notify.Interval)
+		a.sleep(alarm.UsualDelay + notify.Interval)
 	}
 	a.hold()
 	if undo != nil {
@@ -325,7 +326,7 @@ func (a *act) performBeside() {
 func (a *act) hold() {
 	switch {
 	case a.lasting:
-		a.sleep(choose(a, 0, notify.Gather, 2*notify.Gather))
+		a.sleep(choose(a, 0, alarm.UsualDelay, 2*alarm.UsualDelay))
 	case a.op.kind == fault:
 		a.sleep(choose[time.Duration](a, 200, 500, 1000, 2000, 4000, 7000, 12000) * time.Millisecond)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
@@ -105,7 +106,7 @@ func (h *history) checkLossAlarm(kind, node, text string, p period) {
 func (h *history) checkLossInStatus(s api.Status, p period) {
 	for _, m := range s.Members {
 		for kind, text := range m.Alarms {
-			h.checkLossAlarm(kind, m.Node, text, p)
+			h.checkLossAlarm(string(kind), m.Node, text, p)
 		}
 	}
 }
@@ -115,7 +116,7 @@ func (h *history) checkLossInMessages() {
 	for _, m := range h.inbox.all() {
 		for _, e := range m.Events {
 			if e.State != notify.Resolved {
-				h.checkLossAlarm(e.Kind, e.Node, e.Text, h.beginning(e))
+				h.checkLossAlarm(string(e.Kind), e.Node, e.Text, h.beginning(e))
 			}
 		}
 	}
@@ -143,7 +144,7 @@ func TestAdmissions(t *testing.T) {
 	want(true, archiveDiverged, "c", "", after)
 	want(false, "data-went-back", "b", "", after)
 
-	a.endStep(api.Status{Members: []api.Member{{Node: "a", Alarms: map[string]string{amnesiac: lost + "b"}}}})
+	a.endStep(api.Status{Members: []api.Member{{Node: "a", Alarms: alarm.Active{amnesiac: lost + "b"}}}})
 	want(true, amnesiac, "a", lost+"b", after)
 	want(false, archiveDiverged, "c", "", after)
 	a.endStep(api.Status{})

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // checkQuiet is oracle 3. A warning is excused only if a fault may have caused it.
@@ -18,12 +18,12 @@ func (h *history) checkQuiet() {
 				seen.to = m.at
 			}
 			switch {
-			case e.Severity == notify.Info || e.State == notify.Resolved:
+			case e.Severity == alarm.Info || e.State == notify.Resolved:
 			case e.Kind == alarm.RolledBack: // it is planned, but gives up commits
 			case h.calendar.troubled(seen):
 				h.excuse(warningInFault, e.Key)
 			case e.Kind == "limits-inherited" && h.limitsDiffer.Load():
-				h.excuse(alarmUp(e.Kind), e.Text)
+				h.excuse(alarmUp(string(e.Kind)), e.Text)
 			default:
 				failf(quiet, "%s was seen at %s, without a fault: %s", e.Key, e.Since.Format(time.TimeOnly), m)
 			}
@@ -48,8 +48,8 @@ func (h *history) beginning(e notify.PayloadEvent) period {
 		}
 	}
 	lastsUntold := time.Second
-	if rule, _ := alarm.Lookup(e.Kind); e.State == notify.Firing {
-		lastsUntold = max(lastsUntold, min(rule.Delay, notify.Gather))
+	if rule := e.Kind.Definition(); e.State == notify.Firing {
+		lastsUntold = max(lastsUntold, min(rule.Delay, alarm.UsualDelay))
 	}
 	return period{e.Since.Add(-notify.Interval), e.Since.Add(lastsUntold)}
 }

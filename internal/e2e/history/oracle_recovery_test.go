@@ -6,17 +6,18 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // lingeringAlarms report something that has happened, and end by themselves only after an hour.
 // checkLossAlarm decides whether amnesiac is true.
-var lingeringAlarms = []string{"wait-cancelled", amnesiac}
+var lingeringAlarms = []alarm.Kind{"wait-cancelled", amnesiac}
 
 // trueAlarms returns the alarms that a healthy cluster may rightly have.
-func trueAlarms() []string {
+func trueAlarms() []alarm.Kind {
 	if machineIsOverloaded() {
-		return append([]string{overloaded}, lingeringAlarms...)
+		return append([]alarm.Kind{overloaded}, lingeringAlarms...)
 	}
 	return lingeringAlarms
 }
@@ -42,7 +43,7 @@ func (h *history) awaitHealthy() (s api.Status) {
 		}
 		for _, m := range s.Members {
 			for kind, text := range m.Alarms {
-				h.excuse(alarmUp(kind), text)
+				h.excuse(alarmUp(string(kind)), text)
 			}
 		}
 		return nil
@@ -104,7 +105,7 @@ func (h *history) followStatus(followed map[string]bool) {
 			h.excuse(personHelped("pages-replaced"), m.Alarms["pages-replaced"])
 		}
 		for kind, command := range manualSteps {
-			text, key := m.Alarms[kind], kind+"/"+m.Node
+			text, key := m.Alarms[alarm.Kind(kind)], kind+"/"+m.Node
 			if followed[key] || !strings.Contains(text, "`holdfast "+command+"`") {
 				continue
 			}

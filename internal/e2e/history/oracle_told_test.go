@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // toldWithin is how long most faults take to be told, and how long a late duplicate may take.
-const toldWithin = notify.Gather + 2*notify.Interval
+const toldWithin = alarm.UsualDelay + 2*notify.Interval
 
 // awaitEnds waits until the end of every fault is told. The end of one that flaps takes 15 minutes.
 func (h *history) awaitEnds() {

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -152,7 +153,7 @@ func (s *site) primary() *member {
 }
 
 // alarms returns "KIND on MEMBER: TEXT" for each alarm, except those of some kinds.
-func alarms(s api.Status, except ...string) (all []string) {
+func alarms(s api.Status, except ...alarm.Kind) (all []string) {
 	for _, m := range s.Members {
 		for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
 			if !slices.Contains(except, kind) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -266,9 +267,9 @@ func (m *move) awaitPhase(p pgimport.Phase) pgimport.Status {
 	return m.await("phase "+string(p), func(s pgimport.Status) bool { return s.Phase == p })
 }
 
-func (m *move) awaitAlarm(kind string, on bool) {
+func (m *move) awaitAlarm(kind alarm.Kind, on bool) {
 	m.t.Helper()
-	m.Eventually("alarm "+kind, func() error {
+	m.Eventually("alarm "+string(kind), func() error {
 		s, err := m.Primary().Status()
 		for _, member := range s.Members {
 			if member.Node == s.Primary && (member.Alarms[kind] != "") == on {

@@ -264,7 +264,7 @@ func (h *host) awaitNoAlarm(prefixes ...string) {
 	h.awaitStatus(fmt.Sprint("no alarm of ", prefixes), func(s api.Status) bool {
 		return s.Open && !slices.ContainsFunc(s.Members, func(m api.Member) bool {
 			for name := range m.Alarms {
-				if slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+				if slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(string(name), prefix) }) {
 					return true
 				}
 			}

@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/postgres"
@@ -183,7 +184,7 @@ type status struct {
 		Node, Role, State, Follows, Overloaded string
 		Answers                                bool
 		Timeline                               uint32
-		Alarms                                 map[string]string
+		Alarms                                 alarm.Active
 	}
 	Failovers []phases
 	Proxies   []struct{ Primary string }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/browsertest"
@@ -149,7 +150,7 @@ func TestStoppedClusterBootsHostByHost(t *testing.T) {
 			return nil
 		})
 	}
-	time.Sleep(notify.Gather + 2*notify.Interval) // the new agent has told of it by then
+	time.Sleep(alarm.UsualDelay + 2*notify.Interval) // the new agent has told of it by then
 	for _, n := range c.Nodes {
 		if n != first {
 			n.Start()
@@ -158,7 +159,7 @@ func TestStoppedClusterBootsHostByHost(t *testing.T) {
 	c.Await("the cluster state", func(s api.Status) bool { return s.Stopped() && s.Majority() })
 	first.MustRun("cluster", "start")
 	messages := c.settled()
-	if slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
+	if slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != alarm.Info }) {
 		t.Errorf("it sent:\n%s", texts(messages))
 	}
 	t.Log(texts(messages))
@@ -222,8 +223,8 @@ func TestRemovingThePrimaryIsPlanned(t *testing.T) {
 	t.Parallel()
 	c := start(t, "a", "b", "c", "d")
 	c.Standbys()[0].MustRun("cluster", "leave", c.Primary().Name, "--yes")
-	time.Sleep(2 * notify.Gather)
-	if messages := c.settled(); len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != notify.Info }) {
+	time.Sleep(2 * alarm.UsualDelay)
+	if messages := c.settled(); len(messages) == 0 || slices.ContainsFunc(messages, func(m notify.Payload) bool { return m.Severity != alarm.Info }) {
 		t.Errorf("it sent:\n%s", texts(messages))
 	}
 }

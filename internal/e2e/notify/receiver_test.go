@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -104,7 +105,7 @@ func (f *fixture) settled() []notify.Payload {
 		}
 		return nil
 	})
-	time.Sleep(notify.Gather + 2*notify.Interval) // anything further would be told by then
+	time.Sleep(alarm.UsualDelay + 2*notify.Interval) // anything further would be told by then
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.messages)

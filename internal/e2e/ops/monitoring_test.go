@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
@@ -20,7 +21,7 @@ import (
 const year = 365 * 24 * time.Hour
 
 // awaitAlarmCount waits until exactly want members have the alarm.
-func awaitAlarmCount(c *clustertest.Cluster, kind string, want int) {
+func awaitAlarmCount(c *clustertest.Cluster, kind alarm.Kind, want int) {
 	c.Await(fmt.Sprintf("%d %s alarms", want, kind), func(s api.Status) bool {
 		count := 0
 		for _, m := range s.Members {

@@ -12,10 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	_ "github.com/holdfast-db/holdfast/internal/node" // defines its alarms
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 const monitoringDir = "../../../packaging/monitoring/"
@@ -103,53 +100,8 @@ func TestMonitoringFilesUseRealNames(t *testing.T) {
 		}
 	}
 	for kind := range strings.SplitSeq(strings.Join(captures(`alarm\{kind[=!~]+"([^"]+)"`, text), "|"), "|") {
-		if !slices.Contains(alarmKinds(), kind) {
+		if !slices.Contains(alarm.OfMembers(nil), alarm.Kind(kind)) {
 			t.Errorf("the agent has no alarm %q", kind)
 		}
 	}
-}
-
-func TestTroubleshootingHasEveryAlarm(t *testing.T) {
-	_, section, _ := strings.Cut(fileText(t, "../../../docs/cluster/troubleshooting.md"), "\n## Alarms\n")
-	documented := captures("(?m)^\\| `([a-z-]+` \\| [a-z]+) \\|", section)
-	var raised []string
-	for _, kind := range alarmKinds() {
-		r, known := alarm.Lookup(kind)
-		raised = append(raised, kind+"` | "+string(r.Severity))
-		if !known {
-			t.Errorf("a notification of %s would give no next step: add it to the table in internal/node/alarm", kind)
-		}
-	}
-	slices.Sort(documented)
-	slices.Sort(raised)
-	if !slices.Equal(documented, raised) {
-		t.Errorf("the page explains\n%v\nand the agent raises\n%v", documented, raised)
-	}
-}
-
-// Each alarm fires one rule, with the severity that a notification has.
-func TestAlertRulesFollowTheAlarmTable(t *testing.T) {
-	text := fileText(t, monitoringDir+"alerts.yml")
-	ownRule := []string{"degraded", "failover-not-ready"}
-	var critical []string
-	for _, kind := range slices.Sorted(slices.Values(alarmKinds())) {
-		if r, _ := alarm.Lookup(kind); r.Severity == notify.Critical && !slices.Contains(ownRule, kind) {
-			critical = append(critical, kind)
-		}
-	}
-	for _, want := range []string{`kind=~"` + strings.Join(critical, "|") + `"`, `kind!~"` + strings.Join(append(critical, ownRule...), "|") + `"`} {
-		if !strings.Contains(text, "holdfast_alarm{"+want+"}") {
-			t.Errorf("alerts.yml lacks holdfast_alarm{%s}", want)
-		}
-	}
-}
-
-func alarmKinds() (kinds []string) {
-	for _, k := range cluster.Alarms() {
-		kinds = append(kinds, k.String())
-	}
-	for _, k := range alarm.Kinds() {
-		kinds = append(kinds, k.String())
-	}
-	return kinds
 }

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
@@ -61,9 +62,9 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		for _, e := range p.Events {
-			r.events = append(r.events, string(e.State)+" "+e.Kind)
-			if e.Severity != notify.Info {
-				r.loud = append(r.loud, string(e.State)+" "+e.Kind)
+			r.events = append(r.events, string(e.State)+" "+string(e.Kind))
+			if e.Severity != alarm.Info {
+				r.loud = append(r.loud, string(e.State)+" "+string(e.Kind))
 			}
 		}
 		r.texts += p.Text
@@ -203,7 +204,7 @@ func TestNotifyOnceForAllHosts(t *testing.T) {
 
 func TestNotifyOfABucketOutageOnce(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	const kind = replica.AlarmBucket
+	kind := string(alarm.SQLiteBucket)
 	for name, linked := range map[string]bool{"paused": false, "with its standby": true} {
 		t.Run(name, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet("app.db")
@@ -238,12 +239,12 @@ func TestFlakyBucketIsTold(t *testing.T) {
 	r := f.notifying("")
 	f.flags = append(f.flags, "--fence-after", "5s")
 	a := f.launch(f.add()).healthy()
-	for range notify.Gather/notify.Interval + 1 {
-		a.alarms(replica.AlarmBucket, a.disconnect)
+	for range alarm.UsualDelay/notify.Interval + 1 {
+		a.alarms(string(alarm.SQLiteBucket), a.disconnect)
 		time.Sleep(notify.Interval)
 		a.reconnect()
 		a.healthy()
-		time.Sleep(notify.Gather + notify.Interval)
+		time.Sleep(alarm.UsualDelay + notify.Interval)
 	}
 	r.hears("firing bucket_unreachable")
 	r.hears("resolved bucket_unreachable")
@@ -547,7 +548,7 @@ func TestOutageDuringARestoreIsAnIncident(t *testing.T) {
 			a.answers("/health", 503, "no_primary")
 			r.hears("firing no_primary")
 			a.answers("/health", 503, c.alarm)
-			time.Sleep(notify.Gather + notify.Interval) // for a message about that
+			time.Sleep(alarm.UsualDelay + notify.Interval) // for a message about that
 			r.requireUnplannedOutage()
 		})
 	}
@@ -558,7 +559,7 @@ func (r *receiver) requireUnplannedOutage() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	outage := slices.IndexFunc(r.all, func(e notify.PayloadEvent) bool { return e.Kind == "no_primary" })
-	if r.all[outage].Severity != notify.Critical {
+	if r.all[outage].Severity != alarm.Critical {
 		r.Errorf("the outage is not critical: %+v", r.all[outage])
 	}
 	for _, e := range r.all[outage:] {

@@ -10,11 +10,13 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 func TestKeptEventSurvivesRestarts(t *testing.T) {
-	loss := Fault{Key: "failover/2", Kind: "failover", Severity: Critical, Text: "commits are missing", Event: true}
-	planned := Fault{Key: "failover/4", Kind: "failover", Severity: Info, Event: true}
+	loss := Fault{Key: "failover/2", Kind: "failover", Severity: alarm.Critical, Text: "commits are missing", Event: true}
+	planned := Fault{Key: "failover/4", Kind: "failover", Severity: alarm.Info, Event: true}
 	webhook, command := releasedSettings.Receivers()[0], releasedSettings.Receivers()[1]
 	for name, c := range map[string]struct {
 		ranFor    time.Duration
@@ -69,7 +71,7 @@ func keeping(t *testing.T, answer func(request int64) (status int)) (*Notifier, 
 	t.Cleanup(server.Close)
 	n := releasedNotifier(filepath.Join(t.TempDir(), "notifications.json"), func(string) {})
 	n.Configure(Settings{Webhook: server.URL})
-	n.Tell(Fault{Key: "failover/2", Kind: "failover", Severity: Critical, Event: true}, true)
+	n.Tell(Fault{Key: "failover/2", Kind: "failover", Severity: alarm.Critical, Event: true}, true)
 	return n, &requests
 }
 

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // This file makes the tracker tell a cause and its symptoms together, and end them together.
@@ -39,7 +41,7 @@ func (t *tracker) link() {
 	}
 	for i, e := range all {
 		root := all[roots[i]]
-		writesResume := e.Blocks&Writes != 0 && root.last.Equal(t.now) // that is news by itself
+		writesResume := e.Blocks&alarm.Writes != 0 && root.last.Equal(t.now) // that is news by itself
 		if !writesResume && !e.Event && root.doubted.After(e.doubted) {
 			e.doubted = root.doubted
 		}
@@ -54,7 +56,7 @@ func (t *tracker) findCauses(all []*episode) []int {
 		if !t.sees(all[i]) {
 			return -1
 		}
-		return all[i].Severity.rank()
+		return all[i].Severity.Rank()
 	}
 	roots := rootsOf(len(all), weight, func(cause, symptom int) bool { return t.explains(all[cause], all[symptom]) })
 	for i, e := range all {
@@ -104,7 +106,7 @@ func (t *tracker) explains(cause, symptom *episode) bool {
 	present := cause.last.Equal(t.now) || t.wasTold(cause.Key) && t.now.Sub(cause.lasted) < aftermath
 	timely := func(began time.Time) bool {
 		lead, afterEnd := began.Sub(cause.began()), began.After(cause.last) && !cause.last.IsZero()
-		return lead >= -Gather-Interval/2 && (lead <= symptomsWithin || afterEnd)
+		return lead >= -alarm.UsualDelay-Interval/2 && (lead <= symptomsWithin || afterEnd)
 	}
 	retired := cause.retiredAt.After(cause.last) && !symptom.last.Before(cause.retiredAt)
 	nextHost := cause.Planned != "" && cause.Kind == symptom.Kind && symptom.began().After(cause.last) && !cause.last.IsZero()
@@ -163,16 +165,16 @@ func (t *tracker) incidentNotices(to Receiver, cause *episode) []Notice {
 // worsens reports whether a symptom is more severe than all that was told of its incident, or
 // blocks a verdict that held until now.
 func (t *tracker) worsens(to Receiver, symptom *episode) bool {
-	worst, blocked := Info, Verdicts(0)
+	worst, blocked := alarm.Info, alarm.Verdicts(0)
 	for _, e := range t.episodes {
 		r := t.told[recordKey{to, e.Key}]
 		if !r.Firing || e.Key != symptom.Cause && e.Cause != symptom.Cause {
 			continue
 		}
 		blocked |= r.Fault.Blocks
-		if r.Fault.Severity.rank() > worst.rank() {
+		if r.Fault.Severity.Rank() > worst.Rank() {
 			worst = r.Fault.Severity
 		}
 	}
-	return symptom.Severity.rank() > worst.rank() || symptom.Planned == "" && symptom.Blocks&^blocked != 0
+	return symptom.Severity.Rank() > worst.Rank() || symptom.Planned == "" && symptom.Blocks&^blocked != 0
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // message is what one request, e-mail or run of the command carries.
@@ -31,9 +33,9 @@ func oneLine(text string, limit int) string {
 // name is the notice's kind and host.
 func (n Notice) name() string {
 	if n.Node == "" {
-		return n.Kind
+		return string(n.Kind)
 	}
-	return n.Kind + " on " + plainName(n.Node)
+	return string(n.Kind) + " on " + plainName(n.Node)
 }
 
 // label names an incident's cause, with the severity of its worst part.
@@ -142,11 +144,11 @@ func (m message) markdown() string {
 }
 
 // severity is that of the most urgent notice.
-func (m message) severity() Severity {
+func (m message) severity() alarm.Severity {
 	if n := mostUrgent(m.notices); n.State != Resolved {
 		return n.Severity
 	}
-	return Info
+	return alarm.Info
 }
 
 // PayloadVersion is the version of Payload. Fields may be added without changing it.
@@ -157,7 +159,7 @@ type Payload struct {
 	Version  int            `json:"version"`
 	Cluster  string         `json:"cluster"`
 	Sender   string         `json:"sender"`
-	Severity Severity       `json:"severity"`
+	Severity alarm.Severity `json:"severity"`
 	Title    string         `json:"title"`
 	Text     string         `json:"text"`
 	Events   []PayloadEvent `json:"events"`
@@ -165,19 +167,19 @@ type Payload struct {
 
 // PayloadEvent is one notice of a Payload.
 type PayloadEvent struct {
-	Key      string    `json:"key"`
-	State    State     `json:"state"`
-	Kind     string    `json:"kind"`
-	Node     string    `json:"node,omitempty"`
-	Severity Severity  `json:"severity"`
-	Since    time.Time `json:"since"`
-	Text     string    `json:"text"`
-	Meaning  string    `json:"meaning"`
-	Action   string    `json:"action"`
-	Repeated bool      `json:"repeated,omitempty"`
-	Flapping bool      `json:"flapping,omitempty"`
-	Cause    string    `json:"cause,omitempty"`
-	Planned  string    `json:"planned,omitempty"`
+	Key      string         `json:"key"`
+	State    State          `json:"state"`
+	Kind     alarm.Kind     `json:"kind"`
+	Node     string         `json:"node,omitempty"`
+	Severity alarm.Severity `json:"severity"`
+	Since    time.Time      `json:"since"`
+	Text     string         `json:"text"`
+	Meaning  string         `json:"meaning"`
+	Action   string         `json:"action"`
+	Repeated bool           `json:"repeated,omitempty"`
+	Flapping bool           `json:"flapping,omitempty"`
+	Cause    string         `json:"cause,omitempty"`
+	Planned  string         `json:"planned,omitempty"`
 }
 
 func (m message) json() []byte {

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
@@ -203,7 +204,7 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 	o.Faults = slices.Concat(o.Faults, n.sightEvents())
 	if mutation.PlannedWorkWarns.Active() {
 		for i := range o.Faults {
-			o.Faults[i].Severity = Warning
+			o.Faults[i].Severity = alarm.Warning
 		}
 	}
 	if dropped := n.tracker.observe(now, o, s.Receivers()); dropped > 0 {
@@ -299,7 +300,7 @@ func (n *Notifier) Test(ctx context.Context) []Result {
 	n.mu.Lock()
 	s := n.settings
 	n.mu.Unlock()
-	m := message{n.Subject, n.Host, []Notice{{State: Happened, Since: time.Now(), Fault: Fault{Key: "test", Kind: "test", Node: n.Host, Severity: Info,
+	m := message{n.Subject, n.Host, []Notice{{State: Happened, Since: time.Now(), Fault: Fault{Key: "test", Kind: "test", Node: n.Host, Severity: alarm.Info,
 		Text: "Somebody ran `holdfast notify test`. Alarms from this host will arrive here.", Meaning: "This message says nothing about it.", Action: "None."}}}}
 	results := make([]Result, len(s.Receivers()))
 	var all sync.WaitGroup

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -28,17 +29,17 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("notifications.json", reflect.TypeFor[saved]())
 	s.Add("report", reflect.TypeFor[Report]())
 	released.Keeps(t, "fields/notify.txt", slices.Concat(s.Fields, released.Values("state", Firing, Resolved, Happened),
-		released.Values("severity", Info, Warning, Critical), released.Values("channel", ByWebhook, ByEmail, ByCommand, ByPing)))
+		released.Values("severity", alarm.Info, alarm.Warning, alarm.Critical), released.Values("channel", ByWebhook, ByEmail, ByCommand, ByPing)))
 }
 
-var releasedFault = Fault{Key: "disk/b", Kind: "disk", Node: "b", Severity: Critical, Source: "b",
+var releasedFault = Fault{Key: "disk/b", Kind: "disk", Node: "b", Severity: alarm.Critical, Source: "b",
 	Text: "the disk is full", Meaning: "It is safe.", Action: "Free some space."}
 
 // releasedMessage has a notice in each state. Never change it: the released payloads are made from it.
 func releasedMessage() message {
 	since := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	event := Fault{Key: "failover/2", Kind: "failover", Node: "a", Severity: Warning, Text: "a is the primary", Meaning: "Nothing was lost.", Action: "None.", Event: true}
-	ended := Fault{Key: "archive", Kind: "archive", Severity: Warning, Text: "WAL is not archived", Meaning: "A restore lacks it.", Action: "Check the bucket."}
+	event := Fault{Key: "failover/2", Kind: "failover", Node: "a", Severity: alarm.Warning, Text: "a is the primary", Meaning: "Nothing was lost.", Action: "None.", Event: true}
+	ended := Fault{Key: "archive", Kind: "archive", Severity: alarm.Warning, Text: "WAL is not archived", Meaning: "A restore lacks it.", Action: "Check the bucket."}
 	return message{subject: "shop", sender: "a", notices: []Notice{
 		{Fault: releasedFault, State: Firing, Since: since, Repeated: true, Flapping: true},
 		{Fault: event, State: Happened, Since: since},

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -43,13 +44,13 @@ type scene struct {
 type member struct {
 	down, stopped, draining, handingOver bool
 	problem                              string
-	alarms                               map[string]string
+	alarms                               alarm.Active
 }
 
 func newScene() *scene {
 	s := &scene{now: began, members: map[string]*member{}, listener: notify.NewListener(), state: cluster.ClusterState{Epoch: 2, Named: 2, K: 1}}
 	for _, name := range names {
-		s.members[name] = &member{alarms: map[string]string{}}
+		s.members[name] = &member{alarms: alarm.Active{}}
 		s.state.Nodes = append(s.state.Nodes, cluster.Node{ID: cluster.NodeID(name), Voter: 1})
 	}
 	s.state.Primary, s.state.S = directory("a"), []cluster.Member{directory("b"), directory("c")}
@@ -68,11 +69,11 @@ func (s *scene) do(t *testing.T, line string) string {
 		d, _ := time.ParseDuration(words[1])
 		return s.run(d)
 	case "alarm":
-		m.alarms[words[2]] = strings.TrimSpace(strings.Join(words[3:], " "))
+		m.alarms[alarm.Kind(words[2])] = strings.TrimSpace(strings.Join(words[3:], " "))
 	case "problem":
 		m.problem = words[2]
 	case "clear":
-		delete(m.alarms, words[2])
+		delete(m.alarms, alarm.Kind(words[2]))
 	case "down", "up":
 		m.down, m.draining = command == "down", false
 	case "stop-postgres", "start-postgres":

@@ -27,6 +27,7 @@ import (
 	"github.com/emersion/go-sasl"
 	"github.com/emersion/go-smtp"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -59,7 +60,7 @@ func TestWebhookUsesHTTP1(t *testing.T) {
 func sample(n int) message {
 	m := message{subject: "shop", sender: "a"}
 	for i := range n {
-		m.notices = append(m.notices, Notice{State: Firing, Fault: Fault{Key: fmt.Sprint(i), Kind: "disk", Node: "b", Severity: Critical,
+		m.notices = append(m.notices, Notice{State: Firing, Fault: Fault{Key: fmt.Sprint(i), Kind: "disk", Node: "b", Severity: alarm.Critical,
 			Text: fmt.Sprintf("fault%d %s%s", i, hostile, strings.Repeat("é<", 2000*(i%2))), Meaning: "Safe.", Action: "Free space."}})
 	}
 	return m

@@ -7,38 +7,30 @@ import (
 	"regexp"
 	"slices"
 	"time"
-)
 
-// Severity says how soon somebody must act.
-type Severity string
-
-// The severities.
-const (
-	Info     Severity = "info"
-	Warning  Severity = "warning"
-	Critical Severity = "critical" // writes fail, or data is lost or about to be
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // Fault is something to tell. Only Text may hold names that users chose.
 type Fault struct {
-	Key      string   `json:"key"` // equal on all hosts that see this fault
-	Kind     string   `json:"kind"`
-	Node     string   `json:"node,omitempty"`
-	Severity Severity `json:"severity"`
-	Text     string   `json:"text"`    // what is wrong
-	Meaning  string   `json:"meaning"` // for the data
-	Action   string   `json:"action"`
-	Caveat   string   `json:"caveat,omitempty"` // why its end may not be one
+	Key      string         `json:"key"` // equal on all hosts that see this fault
+	Kind     alarm.Kind     `json:"kind"`
+	Node     string         `json:"node,omitempty"`
+	Severity alarm.Severity `json:"severity"`
+	Text     string         `json:"text"`    // what is wrong
+	Meaning  string         `json:"meaning"` // for the data
+	Action   string         `json:"action"`
+	Caveat   string         `json:"caveat,omitempty"` // why its end may not be one
 
 	Source string  `json:"source,omitempty"` // whose word can end it; see Observation.Silent
 	Event  bool    `json:"event,omitempty"`  // it happened, and has no end
 	Except Channel `json:"except,omitempty"` // the channel that this is about
 
-	Cause   string        `json:"cause,omitempty"`   // the key of the fault that explains it; set by this package
-	Planned string        `json:"planned,omitempty"` // the work, asked for by a person, that explains it
-	Blocks  Verdicts      `json:"blocks,omitempty"`
-	Delay   time.Duration `json:"-"` // see Rule
-	Memory  time.Duration `json:"-"`
+	Cause   string         `json:"cause,omitempty"`   // the key of the fault that explains it; set by this package
+	Planned string         `json:"planned,omitempty"` // the work, asked for by a person, that explains it
+	Blocks  alarm.Verdicts `json:"blocks,omitempty"`
+	Delay   time.Duration  `json:"-"` // see Rule
+	Memory  time.Duration  `json:"-"`
 }
 
 // figure matches a word with a digit, and the unit after it.
@@ -217,7 +209,7 @@ func (t *tracker) observe(now time.Time, o Observation, receivers []Receiver) (d
 		if e.Planned != "" && f.Planned == "" && !e.overruns(previous) {
 			e.first = now
 		}
-		if e.sightings == 0 || f.Severity.rank() > e.Severity.rank() {
+		if e.sightings == 0 || f.Severity.Rank() > e.Severity.Rank() {
 			e.severeSince, e.seenFor = now, 0
 		} else {
 			e.seenFor += elapsed
@@ -285,7 +277,7 @@ func (t *tracker) notice(to Receiver, e *episode) (n Notice, due bool) {
 		}
 		return n, r.Firing || untold && !e.explained
 	case r.Firing:
-		n.Worse = ripe && e.Severity.rank() > r.Fault.Severity.rank()
+		n.Worse = ripe && e.Severity.Rank() > r.Fault.Severity.Rank()
 		relapse := e.backAt.After(r.at) && t.now.Sub(e.backAt) >= endQuiet && t.now.Sub(r.at) >= flapQuiet/3
 		followsPlan := r.Fault.Planned != "" && e.Planned == "" && e.absentAt.After(r.at) // whose end was too brief to be told
 		n.Repeated = !relapse && !followsPlan
@@ -337,7 +329,7 @@ func (n Notice) urgency() int {
 	if n.State == Resolved {
 		return -1
 	}
-	return n.Severity.rank()
+	return n.Severity.Rank()
 }
 
 func mostUrgent(notices []Notice) Notice {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 var hook, uptime = Receiver{ByWebhook, "1"}, Receiver{ByPing, "2"}
@@ -123,9 +125,9 @@ func TestToldOnceRepeatedAndEnded(t *testing.T) {
 
 // A standby stops streaming for a moment in a switchover, and its host loses power soon after.
 func TestFaultDoesNotBeginWithEarlierPlannedWork(t *testing.T) {
-	fault := Fault{Key: "standby-down/b", Source: "b", Severity: Warning, Delay: Gather}
+	fault := Fault{Key: "standby-down/b", Source: "b", Severity: alarm.Warning, Delay: alarm.UsualDelay}
 	planned := fault
-	planned.Severity, planned.Planned = Info, "switchover"
+	planned.Severity, planned.Planned = alarm.Info, "switchover"
 	seen := map[rune]Observation{'p': {Faults: []Fault{planned}}, 'F': {Faults: []Fault{fault}}, '?': {Silent: []string{"b"}}, '.': {}}
 	for observations, wantSince := range map[string]int{"p.???FFFF": 5, "p????FFFF": 5, "pFFFF": 1, "ppppp?FFFF": 6, "pppppFFFF": 0} {
 		tr, began := newTracker(4*time.Hour), time.Unix(1e9, 0)
@@ -138,7 +140,7 @@ func TestFaultDoesNotBeginWithEarlierPlannedWork(t *testing.T) {
 				tr.delivered(hook, notices, now, "a")
 			}
 		}
-		if since := int(told.Since.Sub(began) / Interval); told.Severity != Warning || since != wantSince {
+		if since := int(told.Since.Sub(began) / Interval); told.Severity != alarm.Warning || since != wantSince {
 			t.Errorf("%s: a %s since observation %d, want a warning since %d", observations, told.Severity, since, wantSince)
 		}
 	}
@@ -163,7 +165,7 @@ func TestBreaksDoNotCountTowardsTheDelay(t *testing.T) {
 		"x--x--x--x": "down firing",
 	} {
 		w, got := sickWorld(), ""
-		w.delay = Gather
+		w.delay = alarm.UsualDelay
 		for _, letter := range observations {
 			w.faults = map[rune][]string{'x': {"down"}}[letter]
 			w.silent = map[rune][]string{'?': {"b"}}[letter]
@@ -180,7 +182,7 @@ func TestBreaksDoNotCountTowardsTheDelay(t *testing.T) {
 // A fault that has flapped ends only after a long quiet time, which must not join two restarts.
 func TestBlipsAfterFlappingAreNotTold(t *testing.T) {
 	w := sickWorld()
-	w.delay = Gather
+	w.delay = alarm.UsualDelay
 	for range flapEnds {
 		for _, w.faults = range [][]string{{"down"}, nil} {
 			w.run(time.Minute)
@@ -198,7 +200,7 @@ func TestBlipsAfterFlappingAreNotTold(t *testing.T) {
 func TestSpellsAddUpWithinTheMemory(t *testing.T) {
 	for apart, want := range map[time.Duration]int{30 * time.Second: flapEnds + 1, 3 * time.Minute: 0} {
 		w, got := sickWorld(), ""
-		w.delay, w.memory = Gather, 2*time.Minute
+		w.delay, w.memory = alarm.UsualDelay, 2*time.Minute
 		for range 100 {
 			w.faults = []string{"bucket"}
 			got += w.run(Interval)

@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // client follows no redirect, which would turn a POST into a GET that looks like a delivery.
@@ -79,7 +81,7 @@ func encode(u *url.URL, f Format, m message) (header http.Header, body []byte) {
 	case Ntfy:
 		body = []byte(m.plain())
 		header = http.Header{"Content-Type": {"text/plain; charset=utf-8"}, "Title": {mime.BEncoding.Encode("utf-8", m.title())},
-			"Priority": {map[Severity]string{Critical: "urgent", Warning: "high", Info: "default"}[m.severity()]}}
+			"Priority": {map[alarm.Severity]string{alarm.Critical: "urgent", alarm.Warning: "high", alarm.Info: "default"}[m.severity()]}}
 	case JSON:
 	}
 	if isDiscord(u) {

@@ -5,6 +5,7 @@ package api
 import (
 	"path/filepath"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
@@ -95,16 +96,13 @@ const (
 	OpAcknowledge    MemberOp = "acknowledge" // Alarm
 )
 
-// Acknowledgeable lists the alarms that OpAcknowledge ends.
-var Acknowledgeable = []string{"commits-in-doubt", "data-went-back", "restore-differs", "rows-lost"}
-
 // MemberRequest asks for an operation on Node.
 type MemberRequest struct {
 	Node     cluster.NodeID   `json:"node"`
 	Op       MemberOp         `json:"op"`
 	Settings cluster.Settings `json:"settings,omitzero"`
 	Role     string           `json:"role,omitempty"`
-	Alarm    string           `json:"alarm,omitempty"`
+	Alarm    alarm.Kind       `json:"alarm,omitempty"`
 }
 
 // MemberReply is the outcome of a MemberRequest.

@@ -5,13 +5,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
@@ -35,7 +34,7 @@ type Local struct {
 	Open         bool                 `json:"open"`
 	Promise      cluster.Epoch        `json:"promise"`
 	Postgres     cluster.Postgres     `json:"postgres"`
-	Alarms       map[string]string    `json:"alarms"`
+	Alarms       alarm.Active         `json:"alarms"`
 	Failovers    []Failover           `json:"failovers"`
 	Seen         int                  `json:"failovers_seen"`            // since the agent started, with those that are no longer kept
 	Lowered      []string             `json:"lowered,omitempty"`         // see Status
@@ -90,10 +89,6 @@ type Local struct {
 	Proxies []Proxy          `json:"proxies,omitempty"`
 }
 
-// AlarmOverloaded is raised for a load that no ordinary work causes, or that has caused a failover.
-// Status shows any other overload as a note.
-var AlarmOverloaded = alarm.Define("overloaded")
-
 // Failure is the last attempt to copy or to rewind a data directory, where that
 // failed and none has succeeded since.
 type Failure struct {
@@ -127,7 +122,7 @@ type Member struct {
 	Fenced      bool                `json:"fenced,omitempty"`
 	Leaving     bool                `json:"leaving,omitempty"`
 	Version     string              `json:"version,omitempty"`
-	Alarms      map[string]string   `json:"alarms,omitempty"`
+	Alarms      alarm.Active        `json:"alarms,omitempty"`
 	Failed      *Failure            `json:"failed,omitempty"`   // its last attempt to make its directory from the primary's
 	Copying     *rebuild.Copy       `json:"copying,omitempty"`  // the copy that is under way
 	CatchUp     *catchup.Progress   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
@@ -255,7 +250,7 @@ func (s *Status) CheckNoFailover(restarted string) error {
 	}
 	cause := "See `holdfast status`"
 	for _, m := range s.Members {
-		if text := m.Alarms[lifecycle.AlarmStartFailed.String()]; m.Node == restarted && text != "" {
+		if text := m.Alarms[alarm.StartFailed]; m.Node == restarted && text != "" {
 			cause = text
 		}
 	}

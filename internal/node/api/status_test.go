@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 )
@@ -101,7 +102,7 @@ var troubles = map[string]func(*looked){
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-behind-a-firewall": func(l *looked) {
-		l.answers[1].Alarms = map[string]string{"link-blocked": "b cannot connect to the Postgres port of c"}
+		l.answers[1].Alarms = alarm.Active{"link-blocked": "b cannot connect to the Postgres port of c"}
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"cut-off": func(l *looked) {
@@ -153,7 +154,7 @@ var troubles = map[string]func(*looked){
 			r.S, r.K = nil, 0
 			r.Degraded = cluster.Degraded{LSN: 0x5000000, Wall: time.Duration(at.Add(-time.Minute).UnixNano())}
 		})
-		l.answers[0].Alarms = map[string]string{"degraded": "no synchronous standby: new commits are on the primary only"}
+		l.answers[0].Alarms = alarm.Active{"degraded": "no synchronous standby: new commits are on the primary only"}
 		for _, i := range []int{1, 2} {
 			l.answers[i].Postgres.Running, l.answers[i].Postgres.Upstream = false, ""
 		}
@@ -162,13 +163,13 @@ var troubles = map[string]func(*looked){
 		l.silent(0, asking(errRefused))
 		l.register(func(r *cluster.ClusterState) { r.Epoch = 4 })
 		l.answers[1].Leads = true
-		l.answers[1].Alarms = map[string]string{"no-promotion": "too few synchronous standbys are available for a safe promotion; missing: c"}
+		l.answers[1].Alarms = alarm.Active{"no-promotion": "too few synchronous standbys are available for a safe promotion; missing: c"}
 	},
 	"confirming": func(l *looked) {
 		l.answers[0].Open, l.answers[0].Phase = false, "confirming"
 	},
 	"stalled": func(l *looked) {
-		l.answers[0].Alarms = map[string]string{"stalled": "commits are blocked waiting for ANY 1 (b, c)"}
+		l.answers[0].Alarms = alarm.Active{"stalled": "commits are blocked waiting for ANY 1 (b, c)"}
 	},
 	"no-majority": func(l *looked) {
 		for i := range l.answers {

@@ -6,12 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
-	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 )
 
@@ -32,9 +28,9 @@ type Verdict struct {
 }
 
 // PrimaryAlarm returns the text of an alarm on the primary, or "".
-func (s *Status) PrimaryAlarm(kind string) string { return s.primaryAlarms()[kind] }
+func (s *Status) PrimaryAlarm(kind alarm.Kind) string { return s.primaryAlarms()[kind] }
 
-func (s *Status) primaryAlarms() map[string]string {
+func (s *Status) primaryAlarms() alarm.Active {
 	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Node == s.Primary }); i >= 0 {
 		return s.Members[i].Alarms
 	}
@@ -45,12 +41,12 @@ const lockedOutText = "Postgres refuses the primary's agent, which cannot see wh
 
 // AgentLockedOut reports whether the primary's agent takes commits for blocked while it cannot query Postgres.
 func (s *Status) AgentLockedOut() bool {
-	return !s.Electing && s.PrimaryAlarm(cluster.AlarmStalled.String()) != "" && s.PrimaryAlarm(maintainer.AlarmAgentSQL.String()) != ""
+	return !s.Electing && s.PrimaryAlarm(alarm.Stalled) != "" && s.PrimaryAlarm(alarm.AgentSQL) != ""
 }
 
 // writesFail says why a primary that admits clients cannot commit, or returns "".
 func (l *Local) writesFail() string {
-	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[maintainer.AlarmLoginsFail.String()]); why != "" {
+	if why := cmp.Or(l.Postgres.WritesFail(), l.Alarms[alarm.LoginsFail]); why != "" {
 		return why
 	}
 	switch {
@@ -58,7 +54,7 @@ func (l *Local) writesFail() string {
 		return "Postgres has not loaded the client rules, so new connections may be rejected"
 	case l.Unproven == probe.ProbesFail:
 		return "test commits time out or fail, so Postgres or its disk hangs"
-	case l.CommitsBlocked && l.Alarms[maintainer.AlarmAgentSQL.String()] != "":
+	case l.CommitsBlocked && l.Alarms[alarm.AgentSQL] != "":
 		return lockedOutText
 	case l.CommitsBlocked:
 		return "too few standbys acknowledge commits"
@@ -69,7 +65,7 @@ func (l *Local) writesFail() string {
 // RefusesClients says why health checks, metrics and proxies must not take a primary that admits
 // clients for writable, or returns "". Status.Writes is never Yes then.
 func (l *Local) RefusesClients() string {
-	return cmp.Or(l.writesFail(), alarm.First(l.Alarms, func(r alarm.Rule) bool { return r.Unroutes }))
+	return cmp.Or(l.writesFail(), l.Alarms.First(func(r alarm.Definition) bool { return r.Unroutes }))
 }
 
 // Writes says whether a commit would succeed.
@@ -89,10 +85,10 @@ func (s *Status) Writes() Verdict {
 	case !s.Open || s.Electing:
 		return Verdict{No, why}
 	}
-	if why := alarm.Blocking(s.primaryAlarms(), notify.Writes); why != "" {
+	if why := s.primaryAlarms().Blocking(alarm.Writes); why != "" {
 		return Verdict{No, why}
 	}
-	if s.PrimaryAlarm(databases.AlarmExtensionMissing.String()) != "" {
+	if s.PrimaryAlarm(alarm.ExtensionMissing) != "" {
 		return Verdict{Unknown, "the primary lacks an extension's files, and statements that need them fail"}
 	}
 	if s.Unproven {
@@ -112,7 +108,7 @@ func (s *Status) primaryUnheard() bool {
 
 func (s *Status) othersHaveQuorum() bool {
 	return slices.ContainsFunc(s.Members, func(m Member) bool {
-		return m.Answers && m.Node != s.Asked && m.Alarms[cluster.AlarmNoQuorum.String()] == ""
+		return m.Answers && m.Node != s.Asked && m.Alarms[alarm.NoQuorum] == ""
 	})
 }
 
@@ -128,8 +124,8 @@ func (s *Status) Single() bool {
 
 // AlarmKinds returns a member's alarms for display, sorted. A single node is always degraded,
 // which is no fault there; describeSingle says what it means.
-func (s *Status) AlarmKinds(m Member) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.Alarms)), func(kind string) bool { return kind == cluster.AlarmDegraded.String() && s.Single() })
+func (s *Status) AlarmKinds(m Member) []alarm.Kind {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.Alarms)), func(kind alarm.Kind) bool { return kind == alarm.Degraded && s.Single() })
 }
 
 // describeSingle says what one node does not protect against.
@@ -163,7 +159,7 @@ func (s *Status) Failover() Verdict {
 // Restore says whether the latest commits could be restored from the archive.
 func (s *Status) Restore() Verdict {
 	a := s.Archive
-	fault := cmp.Or(alarm.Blocking(s.primaryAlarms(), notify.Restore), a.Error, a.Failure)
+	fault := cmp.Or(s.primaryAlarms().Blocking(alarm.Restore), a.Error, a.Failure)
 	switch why := cmp.Or(a.Unrestorable, fault); {
 	case !s.Known:
 		return Verdict{Unknown, "the cluster state is unknown"}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
@@ -41,7 +42,7 @@ func (m Member) waiting(s *Status) string {
 	case m.CatchUp != nil && m.CatchUp.Blocked != "" && m.Copying == nil && !s.Electing: // each attempt to stream looks like streaming
 		return "cannot get the WAL that it lacks, and will be repaired from the primary if that lasts: " + m.CatchUp.Blocked
 	case m.State == StateStreaming && m.Role == RoleStandby && !m.InS && !m.SameZone:
-		if slices.ContainsFunc(s.Members, func(x Member) bool { return x.Alarms["link-blocked"] != "" }) {
+		if slices.ContainsFunc(s.Members, func(x Member) bool { return x.Alarms[alarm.LinkBlocked] != "" }) {
 			return "streams, but may not become synchronous while a link is blocked"
 		}
 		return "is catching up and will then become synchronous"
@@ -198,8 +199,8 @@ func (s *Status) waiting(answers []*Local) {
 		if l == nil {
 			continue
 		}
-		for _, k := range []cluster.AlarmKind{cluster.AlarmStalled, cluster.AlarmNoPromotion, cluster.AlarmCannotLead} {
-			if t, on := l.Alarms[k.String()]; on {
+		for _, k := range []alarm.Kind{alarm.Stalled, alarm.NoPromotion, alarm.CannotLead} {
+			if t, on := l.Alarms[k]; on {
 				say("%s: %s", l.Node, t)
 			}
 		}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
@@ -38,7 +39,7 @@ func (s *Status) describeZones(r cluster.ClusterState) {
 	for i, m := range s.Members {
 		n, _ := r.Node(cluster.NodeID(m.Node))
 		s.Members[i].SameZone = r.SameZoneSpare(n.ID)
-		committing = committing && m.Alarms[cluster.AlarmStalled.String()] == ""
+		committing = committing && m.Alarms[alarm.Stalled] == ""
 		remoteStreams = remoteStreams || m.InS && m.Follows != "" && n.Zone != primary.Zone
 	}
 	s.CrossZone = CrossZoneOf(r, committing, remoteStreams)

@@ -5,23 +5,9 @@ import (
 	"maps"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
-)
-
-var (
-	alarmArchive      = alarm.Define("archive-failing")
-	alarmGap          = alarm.Define("archive-gap")
-	alarmUnrestorable = alarm.Define("archive-unrestorable")
-	alarmNotShared    = alarm.Define("archive-not-shared")
-	alarmDiverged     = alarm.Define("archive-diverged")
-	alarmLost         = alarm.Define("commits-lost")
-	alarmCopy         = alarm.Define("archive-copy-failing")
-	alarmBackup       = alarm.Define("backup-failed")
-	alarmIncomplete   = alarm.Define("backup-incomplete")
-	alarmVerify       = alarm.Define("backup-verify-failed")
-	alarmCommand      = alarm.Define("archive-command-failing")
 )
 
 // silence is how long a standby may go without the primary's status before it speaks for it.
@@ -42,20 +28,20 @@ func (s *Service) raiseAlarms() {
 		texts = s.alarmsWithoutTerm()
 	}
 	texts.excuseColdStart(t)
-	for _, kind := range []alarm.Kind{alarmArchive, alarmGap, alarmUnrestorable, alarmDiverged, alarmLost, alarmCopy, alarmBackup, alarmIncomplete, alarmVerify} {
+	for _, kind := range []alarm.Kind{alarm.ArchiveFailing, alarm.ArchiveGap, alarm.ArchiveUnrestorable, alarm.ArchiveDiverged, alarm.CommitsLost, alarm.ArchiveCopyFailing, alarm.BackupFailed, alarm.BackupIncomplete, alarm.BackupVerifyFailed} {
 		s.Alarms.Set(kind, texts[kind])
 	}
 }
 
 // excuseColdStart applies the rule of NotListed. t is nil on a member that does not archive.
 func (texts alarmTexts) excuseColdStart(t *term) {
-	if texts[alarmUnrestorable] == NotListed && (t == nil || t.resumes) {
-		delete(texts, alarmUnrestorable)
+	if texts[alarm.ArchiveUnrestorable] == NotListed && (t == nil || t.resumes) {
+		delete(texts, alarm.ArchiveUnrestorable)
 		if mutation.ColdStartReportsLoss.Active() && t != nil {
-			texts[alarmDiverged] = NotListed
+			texts[alarm.ArchiveDiverged] = NotListed
 		}
 		if t != nil && time.Since(t.began) > FirstUploadWait {
-			texts[alarmArchive] = cmp.Or(texts[alarmArchive], NotListed)
+			texts[alarm.ArchiveFailing] = cmp.Or(texts[alarm.ArchiveFailing], NotListed)
 		}
 	}
 }
@@ -68,25 +54,25 @@ func (s *Service) alarmsWithoutTerm() alarmTexts {
 	s.mu.Unlock()
 	switch {
 	case s.abandoned.Load():
-		return alarmTexts{alarmArchive: "WAL is no longer archived in " + st.URL + ": the primary's node.yaml has no archive.url, or another one"}
+		return alarmTexts{alarm.ArchiveFailing: "WAL is no longer archived in " + st.URL + ": the primary's node.yaml has no archive.url, or another one"}
 	case time.Since(heard) < silence:
 		return nil
 	}
-	texts := alarmTexts{alarmUnrestorable: st.Unrestorable, alarmDiverged: divergedText(st.URL, st.Diverged), alarmLost: st.LostCommits}
+	texts := alarmTexts{alarm.ArchiveUnrestorable: st.Unrestorable, alarm.ArchiveDiverged: divergedText(st.URL, st.Diverged), alarm.CommitsLost: st.LostCommits}
 	const idle = "as far as this member can tell, no primary is archiving WAL, and "
 	r := s.State().ClusterState
 	primary, _ := r.Node(r.Primary.Node)
 	switch {
 	case st.Drained:
 	case st.Failure != "":
-		texts[alarmArchive] = idle + st.Unarchived()
+		texts[alarm.ArchiveFailing] = idle + st.Unarchived()
 	case !st.InUse || time.Since(active) <= maxLag:
 	case len(r.Nodes) == 0:
-		texts[alarmArchive] = "this agent has had no Raft majority since it started, so it cannot confirm that the archive is complete"
+		texts[alarm.ArchiveFailing] = "this agent has had no Raft majority since it started, so it cannot confirm that the archive is complete"
 	case primary.Fenced && heard.IsZero() && primary.ID != s.Self:
-		texts[alarmArchive] = "the primary was stopped before this agent started, so only the agent of " + string(primary.ID) + " can confirm that the archive is complete: start it"
+		texts[alarm.ArchiveFailing] = "the primary was stopped before this agent started, so only the agent of " + string(primary.ID) + " can confirm that the archive is complete: start it"
 	default: // the primary may have finished unheard
-		texts[alarmArchive] = idle + "the archive may lack the last commits"
+		texts[alarm.ArchiveFailing] = idle + "the archive may lack the last commits"
 	}
 	return texts
 }
@@ -122,20 +108,20 @@ func (t *term) alarms() alarmTexts {
 		if x.Diverged != nil {
 			x.Unrestorable = "a restore would bring back another history"
 		}
-		texts[alarmUnrestorable], texts[alarmLost] = x.Unrestorable, x.LostCommits
-		texts[alarmDiverged] = divergedText(clusterURL(t.settings.URL, t.service.Cluster), x.Diverged)
+		texts[alarm.ArchiveUnrestorable], texts[alarm.CommitsLost] = x.Unrestorable, x.LostCommits
+		texts[alarm.ArchiveDiverged] = divergedText(clusterURL(t.settings.URL, t.service.Cluster), x.Diverged)
 		switch {
 		case why == "":
 		case drained:
-			texts[alarmArchive] = "every commit was archived, but the archive fails now: " + why
+			texts[alarm.ArchiveFailing] = "every commit was archived, but the archive fails now: " + why
 		case t.stopped:
-			texts[alarmArchive] = x.Unarchived() + ": " + why
+			texts[alarm.ArchiveFailing] = x.Unarchived() + ": " + why
 		default:
-			texts[alarmArchive] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
+			texts[alarm.ArchiveFailing] = "cannot archive WAL (it is held up to postgres.slot_cap): " + why
 		}
 	})
 	if at := t.releasedAt.Load(); why != "" && at != nil && st.Archived <= *at {
-		texts[alarmGap] = "unarchived WAL was released, for postgres.slot_cap, for a full disk or by `holdfast disk release-wal`; a new base backup starts when archiving resumes"
+		texts[alarm.ArchiveGap] = "unarchived WAL was released, for postgres.slot_cap, for a full disk or by `holdfast disk release-wal`; a new base backup starts when archiving resumes"
 	}
 	return texts
 }

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 func TestAlarmsBeforeTheFirstListing(t *testing.T) {
@@ -13,11 +15,11 @@ func TestAlarmsBeforeTheFirstListing(t *testing.T) {
 		want alarmTexts
 	}{
 		"a standby":      {nil, nil},
-		"a new archive":  {&term{began: now}, alarmTexts{alarmUnrestorable: NotListed}},
+		"a new archive":  {&term{began: now}, alarmTexts{alarm.ArchiveUnrestorable: NotListed}},
 		"a cold start":   {&term{resumes: true, began: now}, nil},
-		"a slow listing": {&term{resumes: true, began: now.Add(-2 * FirstUploadWait)}, alarmTexts{alarmArchive: NotListed}},
+		"a slow listing": {&term{resumes: true, began: now.Add(-2 * FirstUploadWait)}, alarmTexts{alarm.ArchiveFailing: NotListed}},
 	} {
-		texts := alarmTexts{alarmUnrestorable: NotListed}
+		texts := alarmTexts{alarm.ArchiveUnrestorable: NotListed}
 		texts.excuseColdStart(c.term)
 		if !maps.Equal(texts, c.want) {
 			t.Errorf("%s: alarms %v, want %v", name, texts, c.want)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -129,7 +130,7 @@ func (t *term) allowNewArchive(ctx context.Context) error {
 func (s *Service) watchSharing(ctx context.Context) {
 	var w sharingWatcher
 	for tick(ctx, nil) {
-		s.Alarms.Set(alarmNotShared, w.check(ctx, s))
+		s.Alarms.Set(alarm.ArchiveNotShared, w.check(ctx, s))
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -13,16 +14,16 @@ import (
 // keepCopy updates archive.copy_to every interval and after each backup.
 func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
 	s, prunedAfter, following := t.service, "", false
-	mirror := archive.Mirror{Progress: func(archive.Progress) { t.noteProgress(alarmCopy) }}
+	mirror := archive.Mirror{Progress: func(archive.Progress) { t.noteProgress(alarm.ArchiveCopyFailing) }}
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
 		delay = tickInterval
 		if !caughtUp(t.shipping()) {
-			t.expect(alarmCopy, time.Time{}, 0)
+			t.expect(alarm.ArchiveCopyFailing, time.Time{}, 0)
 			continue
 		}
 		delay = t.settings.policy.CopyInterval
 		began, newest := time.Now(), s.Status().LastBackupID
-		t.expect(alarmCopy, began, maxStall) // one object may take minutes
+		t.expect(alarm.ArchiveCopyFailing, began, maxStall) // one object may take minutes
 		o := archive.Options{Options: t.settings.CopyTo.Options}
 		dst, err := s.open(ctx, o)
 		seen, copied := archive.Unknown, archive.CopyResult{}
@@ -40,17 +41,17 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 			err = mirror.CheckComplete(ctx, dst, copied)
 		}
 		if following = err == nil; !following {
-			t.report(alarmCopy, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
+			t.report(alarm.ArchiveCopyFailing, fmt.Errorf("cannot update the copy at %s: %w", t.settings.CopyTo.URL, err))
 			continue
 		}
-		t.report(alarmCopy, nil)
+		t.report(alarm.ArchiveCopyFailing, nil)
 		t.share(func(x *Shared) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
 			t.prune(ctx, dst, mirror.Catalog, archive.Retention{Verified: copied.Verified})
 			mirror.ResetBackups()
 		}
-		t.expect(alarmCopy, time.Time{}, 0)
+		t.expect(alarm.ArchiveCopyFailing, time.Time{}, 0)
 	}
 }
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // A job may take as long as its size requires, but it must keep moving.
@@ -49,7 +49,7 @@ func (d deadline) overdue(now time.Time) string {
 }
 
 // jobNames has the scheduled jobs by the alarm that tells of them.
-var jobNames = map[alarm.Kind]string{alarmBackup: "the base backup", alarmVerify: "the verification", alarmCopy: "the update of the copy"}
+var jobNames = map[alarm.Kind]string{alarm.BackupFailed: "the base backup", alarm.BackupVerifyFailed: "the verification", alarm.ArchiveCopyFailing: "the update of the copy"}
 
 // expect says when a job is due. One that was due earlier keeps its time until expect gets a later one.
 func (t *term) expect(job alarm.Kind, due time.Time, period time.Duration) {
@@ -109,9 +109,9 @@ func (t *term) runOn(ctx context.Context, node cluster.NodeID, req Request) (Res
 
 // follow watches a member's job until ctx ends, or returns why the job must be given up.
 func (t *term) follow(ctx context.Context, node cluster.NodeID, op Op) error {
-	kind, limit := alarmVerify, stallLimit(t.settings.policy.VerifyEvery)
+	kind, limit := alarm.BackupVerifyFailed, stallLimit(t.settings.policy.VerifyEvery)
 	if op == OpBackup {
-		kind, limit = alarmBackup, stallLimit(t.settings.policy.BackupEvery)
+		kind, limit = alarm.BackupFailed, stallLimit(t.settings.policy.BackupEvery)
 		defer t.requests.setJob(nil)
 	}
 	var last Job

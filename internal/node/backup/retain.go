@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
@@ -38,7 +39,7 @@ func (s *Service) retainWAL(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
 		s.learnPositions(ctx, state)
-		s.Alarms.Set(alarmCommand, command.check(ctx, state))
+		s.Alarms.Set(alarm.ArchiveCommandFailing, command.check(ctx, state))
 		st := s.Status()
 		s.saveFindings(st, &saved)
 		s.saveStarts(st.Starts)

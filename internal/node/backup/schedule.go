@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
@@ -69,7 +70,7 @@ func (sc *scheduler) run(ctx context.Context) {
 		st := sc.shipping()
 		if !caughtUp(st) {
 			sc.loadedAt = time.Time{}
-			sc.expect(alarmBackup, time.Time{}, 0) // archive-failing tells of it
+			sc.expect(alarm.BackupFailed, time.Time{}, 0) // archive-failing tells of it
 			if why := failure(st, time.Now()); why != "" {
 				sc.requests.finish(sc.requests.waiting(), Response{Error: "WAL archiving is failing: " + why})
 			}
@@ -106,7 +107,7 @@ func (sc *scheduler) expectBackup() {
 	if sc.backupIsDue() {
 		due = later(sc.began, sc.backupRetry.until)
 	}
-	sc.expect(alarmBackup, due, sc.settings.policy.BackupEvery)
+	sc.expect(alarm.BackupFailed, due, sc.settings.policy.BackupEvery)
 }
 
 // needsFullBackup reports whether the newest backup cannot be relied on.
@@ -159,12 +160,12 @@ func (sc *scheduler) load(ctx context.Context) {
 		sc.loadedAt = time.Time{}
 		sc.service.Log.Warn("cannot list the backups", "error", err)
 		if sc.backupIsDue() || sc.loadRetry.delay > catalogMaxAge { // by then, it holds up verification and pruning too
-			sc.report(alarmBackup, fmt.Errorf("cannot list the backups: %w", err))
+			sc.report(alarm.BackupFailed, fmt.Errorf("cannot list the backups: %w", err))
 		}
 		return
 	}
 	if sc.backupRetry.delay == 0 {
-		sc.report(alarmBackup, nil)
+		sc.report(alarm.BackupFailed, nil)
 	}
 	sc.noteFailedBackups(c)
 	listed, was := sc.overview.Swap(overviewOf(c)), sc.service.Status().Summary
@@ -175,7 +176,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, newest.BeginTime, newest.Full().BeginTime)
 		sc.lastBy = cluster.NodeID(basebackup.MemberOf(newest))
 	}
-	sc.report(alarmIncomplete, skippedError(sum.LastBackupID, newest.Skipped))
+	sc.report(alarm.BackupIncomplete, skippedError(sum.LastBackupID, newest.Skipped))
 	sc.noteLoss(catalogLoss(listed, was, sum, c, pruned), false)
 	sc.share(func(x *Shared) {
 		x.Summary, x.LostCommits = sum, ""
@@ -193,7 +194,7 @@ func (sc *scheduler) load(ctx context.Context) {
 	if n := len(gaps); n > 0 && sc.needsBackup {
 		err = fmt.Errorf("the archive lacks WAL from %s to %s; later commits can be restored once the new base backup finishes", gaps[n-1].Start, gaps[n-1].End)
 	}
-	sc.report(alarmGap, err)
+	sc.report(alarm.ArchiveGap, err)
 }
 
 func skippedError(id string, skipped []string) error {
@@ -213,7 +214,7 @@ func later(a, b time.Time) time.Time {
 
 func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response) {
 	sc.config.forget()
-	sc.noteProgress(alarmBackup)
+	sc.noteProgress(alarm.BackupFailed)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // puts back what the backup needs; the backup reports what is still wrong
 	req := Request{Op: OpBackup, Incremental: incremental && !sc.needsFullBackup()}
 	// A standby's backup starts at the last checkpoint, which must be inside the archive.
@@ -234,7 +235,7 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	}
 	if err != nil {
 		sc.backupRetry.record(true)
-		sc.report(alarmBackup, fmt.Errorf("the base backup failed: %w", err))
+		sc.report(alarm.BackupFailed, fmt.Errorf("the base backup failed: %w", err))
 		return Response{Error: err.Error()}
 	}
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
@@ -245,7 +246,7 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		b.FullBecause = cmp.Or(b.FullBecause, string(out.Node)+" runs an earlier version of holdfast")
 		sc.service.Log.Info("took a full backup in place of an incremental one", "backup", b.ID, "reason", b.FullBecause)
 	}
-	sc.report(alarmBackup, nil)
+	sc.report(alarm.BackupFailed, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
 	sc.damageChanged()
 	sc.load(ctx) // so that the prune knows which backups are suspect

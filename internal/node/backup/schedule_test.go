@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -77,7 +78,7 @@ func TestBucketErrorsFailOnlyABackupThatIsDue(t *testing.T) {
 		for range c.failures {
 			sc.load(t.Context())
 		}
-		if text := sc.problems[alarmBackup]; (text != "") != c.alarm {
+		if text := sc.problems[alarm.BackupFailed]; (text != "") != c.alarm {
 			t.Errorf("%s: the alarm is %q", name, text)
 		}
 	}

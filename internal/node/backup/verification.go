@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -29,7 +30,7 @@ func (t *term) keepVerifying(ctx context.Context, a *archive.Archive, shipper *s
 		if !possible {
 			due = time.Time{}
 		}
-		t.expect(alarmVerify, due, t.settings.policy.VerifyEvery)
+		t.expect(alarm.BackupVerifyFailed, due, t.settings.policy.VerifyEvery)
 		if v.running == "" {
 			continue
 		}
@@ -68,11 +69,11 @@ func (t *term) verify(ctx context.Context, v verifications) error {
 	}
 	out, err := t.delegate(ctx, append(nodes, t.service.Self), Request{Op: OpVerify, Backup: v.running})
 	if err != nil {
-		t.report(alarmVerify, fmt.Errorf("the scheduled verification could not run: %w", err))
+		t.report(alarm.BackupVerifyFailed, fmt.Errorf("the scheduled verification could not run: %w", err))
 		return err
 	}
 	t.service.Log.Info("backup verification finished", "backup", out.Verification.Backup, "node", out.Node, "ok", out.Verification.OK)
-	t.report(alarmVerify, verificationError(*out.Verification))
+	t.report(alarm.BackupVerifyFailed, verificationError(*out.Verification))
 	return nil
 }
 
@@ -88,7 +89,7 @@ func (t *term) noteVerifications(candidate string, takenBy cluster.NodeID, lates
 	v.candidate, v.takenBy, v.last = candidate, takenBy, later(v.last, latest.Time)
 	t.mu.Unlock()
 	if isNew {
-		t.report(alarmVerify, verificationError(latest))
+		t.report(alarm.BackupVerifyFailed, verificationError(latest))
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/description"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -16,14 +16,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
-var alarmRestoreDiffers = alarm.Define("restore-differs")
-
 // reportName is the file in the state directory that explains each difference. The alarm has only
 // their keys, because its text is sent to chats.
 const reportName = "restore-differences.txt"
 
 func newDiffersAlarm(p *process.Process) *latch.Alarm {
-	a := latch.New(alarmRestoreDiffers, p.Config.State, p.Alarms, p.Log)
+	a := latch.New(alarm.RestoreDiffers, p.Config.State, p.Alarms, p.Log)
 	a.Describe = func(keys string) string {
 		return fmt.Sprintf("this cluster was created from an archive, and differs from the old one in %s. %s on this member has the next steps. %s",
 			keys, filepath.Join(p.Config.State, reportName), a.HowToEnd())
@@ -56,7 +54,7 @@ func (b *Bootstrapper) reportDifferences(all []description.Difference) {
 // disk may hang, so nothing waits for it.
 func (b *Bootstrapper) watchDiffersAlarm(ctx context.Context) {
 	b.Differs.Sync()
-	for b.proc.Alarms.Active()[b.Differs.Name()] != "" && pulse.Sleep(ctx, time.Second) {
+	for b.proc.Alarms.Active()[alarm.RestoreDiffers] != "" && pulse.Sleep(ctx, time.Second) {
 		b.Differs.Sync()
 	}
 }

@@ -10,16 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-)
-
-var (
-	alarmCertExpiry = alarm.Define("cert-expiry")
-	alarmServerCert = alarm.Define("server-cert")
 )
 
 const (
@@ -103,12 +98,12 @@ func (c *Watcher) check() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.inst != nil {
-		c.board.Set(alarmServerCert, c.updatePostgres())
+		c.board.Set(alarm.ServerCert, c.updatePostgres())
 	}
-	c.board.Set(alarmCertExpiry, expiryWarning(c.List(), time.Now()))
+	c.board.Set(alarm.CertExpiry, expiryWarning(c.List(), time.Now()))
 }
 
-// updatePostgres returns the text of alarmServerCert. The caller holds c.mu.
+// updatePostgres returns the text of alarm.ServerCert. The caller holds c.mu.
 func (c *Watcher) updatePostgres() (problem string) {
 	const fallback = "Postgres uses a built-in certificate, which sslmode=verify-full rejects; fix postgres.tls and run `holdfast config reload`: "
 	server := c.server.Load()

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
@@ -141,12 +141,12 @@ func (c checker) alerts() {
 			c.add(audit.Risk, "member-down", m.Node, "Its agent does not answer.", "A second failure may stop writes.", "Start it.")
 		}
 		for _, kind := range c.Status.AlarmKinds(m) {
-			rule, _ := alarm.Lookup(kind)
+			rule := kind.Definition()
 			severity := audit.Warning
-			if rule.Severity == notify.Critical {
+			if rule.Severity == alarm.Critical {
 				severity = audit.Risk
 			}
-			c.add(severity, kind, m.Node, "Alarm: "+m.Alarms[kind]+".", rule.Meaning, rule.Action)
+			c.add(severity, string(kind), m.Node, "Alarm: "+m.Alarms[kind]+".", rule.Meaning, rule.Action)
 		}
 		for _, to := range m.Notify.Receivers {
 			notifies, pings = true, pings || to.Channel == notify.ByPing

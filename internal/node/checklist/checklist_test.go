@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -29,7 +30,7 @@ func TestEachFaultIsNamed(t *testing.T) {
 		"unlogged-table":     func(f *Facts) { f.Status.Unlogged = []string{"app.public.cache"} },
 		"logical-slot":       func(f *Facts) { f.LostSlots = []string{"cdc"} },
 		"member-down":        func(f *Facts) { f.Status.Members[2].Answers = false },
-		"config-invalid":     func(f *Facts) { f.Status.Members[2].Alarms = map[string]string{"config-invalid": "a typo"} },
+		"config-invalid":     func(f *Facts) { f.Status.Members[2].Alarms = alarm.Active{"config-invalid": "a typo"} },
 		"no-ping":            func(f *Facts) { f.Status.Members[0].Notify.Receivers = []notify.Receiver{{Channel: notify.ByEmail}} },
 		"disk-room":          func(f *Facts) { f.Status.Members[0].Disks = []diskusage.Volume{{Name: "data", Size: 100, Free: 40}} },
 		"memory":             func(f *Facts) { f.Settings.Settings = nil },

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -191,7 +192,7 @@ func (a *Admin) executorOf(ctx context.Context, c cluster.Command) cluster.NodeI
 
 // noAnswer explains why the core has not answered a command.
 func (a *Admin) noAnswer() string {
-	if why, on := a.obs.ActiveAlarms()[cluster.AlarmNoQuorum.String()]; on || !a.obs.Latest().Known {
+	if why, on := a.obs.ActiveAlarms()[alarm.NoQuorum]; on || !a.obs.Latest().Known {
 		return "outcome unknown: " + cmp.Or(why, "the cluster state has not been read yet") + ". The command may still run once a majority of agents is back; see `holdfast status`"
 	}
 	return "timed out: the command may still run; see `holdfast status`"

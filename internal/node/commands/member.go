@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
@@ -83,9 +84,9 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 	return r, err
 }
 
-func (a *Admin) acknowledge(kind string) (text string, err error) {
+func (a *Admin) acknowledge(kind alarm.Kind) (text string, err error) {
 	for _, latched := range a.parts.Latches {
-		if latched.Name() == kind {
+		if latched.Kind() == kind {
 			return latched.Acknowledge()
 		}
 	}

@@ -13,13 +13,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/description"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
-	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
@@ -27,8 +25,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
-
-var alarmCollationVersion = alarm.Define("collation-version")
 
 const (
 	// A library's version changes only with a start of Postgres, but an index can be created at
@@ -107,11 +103,11 @@ func (w *Watcher) Run(ctx context.Context) {
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(w.noLocale, problem, lack, w.preload, w.proc.Alarms.Active()[maintainer.AlarmLoginsFail.String()]))
-		w.proc.Alarms.Set(maintainer.AlarmPreloadFails, w.preload)
-		w.proc.Alarms.Set(databases.AlarmLocaleMissing, w.noLocale)
-		w.proc.Alarms.Set(alarmCollationVersion, text)
-		w.proc.Alarms.Set(databases.AlarmExtensionMissing, lackText)
+		w.inst.ReportDependencies(cmp.Or(w.noLocale, problem, lack, w.preload, w.proc.Alarms.Active()[alarm.LoginsFail]))
+		w.proc.Alarms.Set(alarm.PreloadFails, w.preload)
+		w.proc.Alarms.Set(alarm.LocaleMissing, w.noLocale)
+		w.proc.Alarms.Set(alarm.CollationVersion, text)
+		w.proc.Alarms.Set(alarm.ExtensionMissing, lackText)
 	}
 }
 

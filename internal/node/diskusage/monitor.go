@@ -12,11 +12,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
-
-var alarmSpace = alarm.Define("disk-space")
 
 const (
 	pollInterval  = 10 * time.Second
@@ -130,7 +128,7 @@ func (m *Monitor) update(now time.Time, found []measurement) {
 	}
 	m.volumes.Store(&volumes)
 	m.bucket, m.alarmed = now.Truncate(bucket), len(warnings) > 0
-	m.Alarms.Set(alarmSpace, strings.Join(warnings, "; "))
+	m.Alarms.Set(alarm.DiskSpace, strings.Join(warnings, "; "))
 	if newBucket {
 		m.file().Keep(storedHistory{historyFormat, m.histories}, m.Log)
 	}

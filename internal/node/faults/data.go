@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -22,7 +22,7 @@ func whereCommitsAre(s api.Status) string {
 func whereKeptCommitsAre(s api.Status) string {
 	switch kind := dataAlarm(s); {
 	case kind != "":
-		return "Some data may be missing or damaged, as the alarm " + kind + " says."
+		return "Some data may be missing or damaged, as the alarm " + string(kind) + " says."
 	case !s.Known:
 		return "It is not known which disks have the latest commits, so keep all of them."
 	case s.Single():
@@ -49,8 +49,8 @@ func archived(s api.Status) string {
 }
 
 // dataAlarm returns an alarm that says that the members' data is not what was committed, or "".
-func dataAlarm(s api.Status) string {
-	for _, kind := range []string{"data-went-back", "commits-lost", "rows-lost", "amnesiac", "archive-diverged", "data-set-aside", "pages-damaged"} {
+func dataAlarm(s api.Status) alarm.Kind {
+	for _, kind := range []alarm.Kind{alarm.DataWentBack, alarm.CommitsLost, alarm.RowsLost, alarm.Amnesiac, alarm.ArchiveDiverged, alarm.DataSetAside, alarm.PagesDamaged} {
 		if slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Alarms[kind] != "" }) {
 			return kind
 		}
@@ -62,7 +62,7 @@ func dataAlarm(s api.Status) string {
 func mayDiscard(s api.Status, node string) bool {
 	sound := func(name string) bool {
 		return slices.ContainsFunc(s.Members, func(m api.Member) bool {
-			return m.Node == name && m.Answers && m.LSN != "" && m.Alarms["pages-damaged"] == ""
+			return m.Node == name && m.Answers && m.LSN != "" && m.Alarms[alarm.PagesDamaged] == ""
 		})
 	}
 	switch {
@@ -75,7 +75,7 @@ func mayDiscard(s api.Status, node string) bool {
 }
 
 // discardAdvice completes an action that may end in giving up a member's disk.
-func discardAdvice(s api.Status, r alarm.Rule, node string) string {
+func discardAdvice(s api.Status, r alarm.Definition, node string) string {
 	witness := slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == node && m.Role == api.RoleWitness })
 	switch {
 	case r.Discard == "":

@@ -9,25 +9,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
-// ArchiveFailing is the kind of fault that says that the archive may lack commits.
-const ArchiveFailing = "archive-failing"
-
-const (
-	notifyFailing = "notify-failing"
-	unrestorable  = "archive-unrestorable"
-)
-
 // clock is how messages give a time.
 const clock = time.TimeOnly + " MST"
-
-var rules = alarm.Rules()
 
 // The sources of faults, besides the members' names.
 const (
@@ -39,10 +29,9 @@ const (
 func byStream(node string) string { return "(stream)/" + node }
 
 // newFault returns a fault on a node, which may be empty.
-func newFault(kind, node, source, text string) notify.Fault {
-	r, _ := alarm.Lookup(kind)
-	f := r.Fault(kind, node, source, text)
-	if r.Global && node != "" {
+func newFault(kind alarm.Kind, node, source, text string) notify.Fault {
+	f := notify.NewFault(kind, node, source, text)
+	if kind.Definition().Global && node != "" {
 		f.Source = byPrimary // it moves with the primary
 	} else if node != "" {
 		f.Key += "/" + node
@@ -50,34 +39,31 @@ func newFault(kind, node, source, text string) notify.Fault {
 	return f
 }
 
-// ofStandbysOnly are the obstacles to a failover that do not matter on the primary.
-var ofStandbysOnly = []string{"connections-full", "agent-sql", "logins-fail", "preload-fails", "locale-missing", "extension-missing", "collation-version", "pages-damaged"}
-
 // mayHinderFailover is false for a warning of what would happen later, such as at a restart.
 func mayHinderFailover(s api.Status, f notify.Fault) bool {
 	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && m.Alarms[f.Kind] != "" })
 	switch {
 	case i < 0: // one that has ended stays with its symptoms
-	case f.Kind == "config-invalid", f.Kind == "data-directory":
+	case f.Kind == alarm.ConfigInvalid, f.Kind == alarm.DataDirectory:
 		return s.Members[i].Problem != "" && s.Members[i].Role == api.RoleStandby
-	case f.Kind == "cert-expiry":
+	case f.Kind == alarm.CertExpiry:
 		return slices.ContainsFunc(s.Members[i].Certificates, func(c api.Certificate) bool { return c.CutsOff(time.Now()) })
 	}
-	return f.Node != s.Primary || !slices.Contains(ofStandbysOnly, f.Kind)
+	return f.Node != s.Primary || !f.Kind.Definition().HindersOnStandby
 }
 
 // explainer returns the test of whether one fault can be the cause of another.
 func explainer(s api.Status) func(cause, symptom notify.Fault) bool {
 	return func(cause, symptom notify.Fault) bool {
-		standbyFault := cause.Node != "" && cause.Node != s.Primary && !rules[cause.Kind].Global
-		needsPrimary := symptom.Kind == ArchiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
-		if symptom.Kind == "failover-not-ready" && !mayHinderFailover(s, cause) {
+		standbyFault := cause.Node != "" && cause.Node != s.Primary && !cause.Kind.Definition().Global
+		needsPrimary := symptom.Kind == alarm.ArchiveFailing || symptom.Kind == alarm.NoWrites && !s.Electing
+		if symptom.Kind == alarm.FailoverNotReady && !mayHinderFailover(s, cause) {
 			return false
 		}
-		if r, _ := alarm.Lookup(cause.Kind); r.Unroutes && cause.Node == s.Primary && symptom.Kind == alarm.ProxyFailing {
+		if cause.Kind.Definition().Unroutes && cause.Node == s.Primary && symptom.Kind == alarm.ProxyFailing {
 			return true
 		}
-		return rules.Explains(cause, symptom) && (!needsPrimary || !standbyFault || cause.Planned != "")
+		return notify.Explains(cause, symptom) && (!needsPrimary || !standbyFault || cause.Planned != "")
 	}
 }
 
@@ -132,19 +118,19 @@ func memberFaults(s api.Status, m api.Member) (all []notify.Fault) {
 		all = append(all, newFault(alarm.StandbyDown, m.Node, byStream(m.Node), fmt.Sprintf("%s does not replicate: it is %s", m.Node, m.State.Label())))
 	}
 	for _, kind := range slices.Sorted(maps.Keys(m.Alarms)) {
-		r, _ := alarm.Lookup(kind)
-		if kind == notifyFailing || kind == "no-register" && (!s.Majority() || !s.Known) || r.NeedsStandby && !s.HasStandbys() {
+		r := kind.Definition()
+		if kind == alarm.NotifyFailing || kind == alarm.NoQuorum && (!s.Majority() || !s.Known) || r.NeedsStandby && !s.HasStandbys() {
 			continue
 		}
-		if strings.HasPrefix(kind, "archive-") && r.Global && m.Node != s.Primary && (s.Open || s.Writes().Answer == api.Unknown && s.Majority()) {
+		if strings.HasPrefix(string(kind), "archive-") && r.Global && m.Node != s.Primary && (s.Open || s.Writes().Answer == api.Unknown && s.Majority()) {
 			continue // a standby raises these when it does not hear the primary, which knows better
 		}
 		all = append(all, newFault(kind, m.Node, m.Node, m.Alarms[kind]))
 	}
 	for _, failure := range m.Notify.Failures {
 		if failure.Serious() {
-			f := newFault(notifyFailing, m.Node, m.Node, fmt.Sprintf("%s cannot deliver to notify.%s: %s", m.Node, failure.Channel, failure.Error))
-			f.Key, f.Except = notifyFailing+"/"+string(failure.Channel), failure.Channel
+			f := newFault(alarm.NotifyFailing, m.Node, m.Node, fmt.Sprintf("%s cannot deliver to notify.%s: %s", m.Node, failure.Channel, failure.Error))
+			f.Key, f.Except = string(f.Kind)+"/"+string(failure.Channel), failure.Channel
 			all = append(all, f)
 		}
 	}
@@ -205,9 +191,9 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	}
 	unread := archiveIsUnread(s, answers)
 	if unread || s.Archive.Unrestorable == backup.NotListed {
-		o.Silent = append(o.Silent, unrestorable)
+		o.Silent = append(o.Silent, string(alarm.ArchiveUnrestorable))
 	}
-	o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return unread && f.Kind == unrestorable })
+	o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return unread && f.Kind == alarm.ArchiveUnrestorable })
 	for _, p := range s.Failovers {
 		over := p.Opened != nil || s.Open // only the new primary knows Opened, and it may be gone
 		if over && p.To != "" && p.From != "" && p.From != p.To && p.At.After(past.Since) && now.Sub(p.At) < eventAge {
@@ -244,7 +230,7 @@ func archiveLoss(l backup.Loss) notify.Fault {
 	f := newFault(alarm.ArchiveDamaged, "", "", fmt.Sprintf("at %s, %s", l.At.UTC().Format(clock), l.Text))
 	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.ArchiveDamaged, l.At.UnixMilli()), true
 	if l.Repaired {
-		f.Severity, f.Meaning = notify.Warning, "The latest commits can be restored again. Older objects may be missing too."
+		f.Severity, f.Meaning = alarm.Warning, "The latest commits can be restored again. Older objects may be missing too."
 	}
 	return f
 }
@@ -262,11 +248,11 @@ func isBootstrap(s api.Status, answers []*api.Local, past Past, f notify.Fault) 
 	switch f.Kind {
 	case alarm.NoWrites:
 		return noStandbyYet && s.Phase != "" && !past.WasOpen && primaryStarts(s, answers)
-	case "degraded", "failover-not-ready", "stalled", "zone-degraded":
+	case alarm.Degraded, alarm.FailoverNotReady, alarm.Stalled, alarm.ZoneDegraded:
 		return noStandbyYet
 	case alarm.StandbyDown:
 		return noStandbyYet || slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == f.Node && cloning(m) })
-	case unrestorable:
+	case alarm.ArchiveUnrestorable:
 		return s.Archive.LastBackup.IsZero()
 	}
 	return false
@@ -310,7 +296,7 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 		f.Action = "If " + p.From + " returns, `holdfast status` shows where it has saved their WAL. See docs/cluster/disaster-recovery.md."
 	}
 	if p.Planned {
-		f.Severity, f.Planned, f.Meaning, f.Action = notify.Info, string(api.PlanSwitchover), "Every commit was kept.", "None. This was a planned switchover."
+		f.Severity, f.Planned, f.Meaning, f.Action = alarm.Info, string(api.PlanSwitchover), "Every commit was kept.", "None. This was a planned switchover."
 		if len(s.Unlogged) > 0 {
 			f.Meaning, f.Action = "Every commit to a logged table was kept.", "Refill those tables if the application needs their rows. This was a planned switchover."
 		}
@@ -319,26 +305,26 @@ func primaryChange(s api.Status, p api.Phases) notify.Fault {
 }
 
 // unhealthy says why the uptime service must not be called.
-func unhealthy(s api.Status, excused notify.Verdicts) string {
+func unhealthy(s api.Status, excused alarm.Verdicts) string {
 	s.FailoverReady = s.FailoverReady || s.OnlyRestartFails // that is a warning, and a missing ping wakes somebody
 	writes, restore, failover := s.Writes(), s.Restore(), s.Failover()
 	if s.Archive.URL == "" && s.Archive.Command { // all that holdfast can know is that it succeeds
-		restore.Why = s.PrimaryAlarm("archive-command-failing")
+		restore.Why = s.PrimaryAlarm(alarm.ArchiveCommandFailing)
 	}
 	if len(s.Members) == 1 {
-		excused |= notify.Failover
+		excused |= alarm.Failover
 	}
 	if s.Archive.URL == "" && !s.Archive.Command {
-		excused &^= notify.Restore
+		excused &^= alarm.Restore
 	}
-	prefixed := func(which notify.Verdicts, prefix string, v api.Verdict) string {
+	prefixed := func(which alarm.Verdicts, prefix string, v api.Verdict) string {
 		if v.Why == "" || excused&which != 0 {
 			return ""
 		}
 		return prefix + v.Why
 	}
-	return cmp.Or(prefixed(notify.Writes, "writes may fail: ", writes), prefixed(notify.Restore, "a restore may fail: ", restore),
-		prefixed(notify.Failover, "a failover would not work: ", failover))
+	return cmp.Or(prefixed(alarm.Writes, "writes may fail: ", writes), prefixed(alarm.Restore, "a restore may fail: ", restore),
+		prefixed(alarm.Failover, "a failover would not work: ", failover))
 }
 
 // CrashNotes names the recent crashes of Postgres.

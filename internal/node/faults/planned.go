@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -14,8 +14,8 @@ import (
 
 // The effects of a member that is away, and of a primary that is away.
 var (
-	withoutStandby = []string{"failover-not-ready", "degraded", "zone-degraded"}
-	withoutPrimary = []string{alarm.NoWrites, alarm.ProxyFailing, "stalled", "no-promotion", "shutdown-blocked", "app-role", ArchiveFailing, "archive-not-shared"}
+	withoutStandby = []alarm.Kind{alarm.FailoverNotReady, alarm.Degraded, alarm.ZoneDegraded}
+	withoutPrimary = []alarm.Kind{alarm.NoWrites, alarm.ProxyFailing, alarm.Stalled, alarm.NoPromotion, alarm.ShutdownBlocked, alarm.AppRole, alarm.ArchiveFailing, alarm.ArchiveNotShared}
 )
 
 // expects reports whether a plan accounts for a fault.
@@ -28,13 +28,13 @@ func expects(s api.Status, p api.Plan, f notify.Fault) bool {
 		return own && p.Kind == api.PlanStop && !p.Back || all && s.Upgrade.Active()
 	case f.Kind == alarm.NoMajority:
 		return (s.Stopped() || s.WasStopped) && p.Kind == api.PlanStop && !p.Back
-	case f.Kind == alarm.StandbyDown, f.Kind == "shutdown-blocked" && own:
+	case f.Kind == alarm.StandbyDown, f.Kind == alarm.ShutdownBlocked && own:
 		return own || all || p.Kind == api.PlanSwitchover
-	case f.Kind == ArchiveFailing && s.Archive.Failure != "": // a primary has tried, so its absence is not the cause
+	case f.Kind == alarm.ArchiveFailing && s.Archive.Failure != "": // a primary has tried, so its absence is not the cause
 		return all
-	case f.Kind == unrestorable:
+	case f.Kind == alarm.ArchiveUnrestorable:
 		return p.Kind == api.PlanUpgrade && s.Archive.LastBackup.IsZero()
-	case f.Kind == "failover-not-ready" && p.Kind == api.PlanPause:
+	case f.Kind == alarm.FailoverNotReady && p.Kind == api.PlanPause:
 		return true
 	case slices.Contains(withoutStandby, f.Kind):
 		return p.Kind != api.PlanPause && (p.Kind != api.PlanUpgrade || all)
@@ -50,7 +50,7 @@ func expectsOfRollback(s api.Status, f notify.Fault) bool {
 	switch {
 	case f.Kind == alarm.MemberDown, f.Kind == alarm.NoMajority: // the agents restart
 		return s.Rollback.Active()
-	case f.Kind == ArchiveFailing && s.Archive.Failure != "":
+	case f.Kind == alarm.ArchiveFailing && s.Archive.Failure != "":
 		return false
 	case slices.Contains(withoutPrimary, f.Kind):
 		return s.Rollback.Active()
@@ -89,17 +89,17 @@ func markPlanned(s api.Status, all []notify.Fault) {
 	}
 	for i, p := range plans {
 		if f := &all[i]; p != nil {
-			f.Severity, f.Planned = notify.Info, string(p.Kind)
+			f.Severity, f.Planned = alarm.Info, string(p.Kind)
 			f.Action = fmt.Sprintf("None. This is the planned %s. It counts as a fault if it takes more than %s.", name(s, *p), limit(*p))
 		}
 	}
 }
 
 // excused returns the verdicts that only planned work blocks.
-func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
+func excused(all []notify.Fault, s api.Status) (v alarm.Verdicts) {
 	for _, p := range s.Planned {
-		for _, kind := range []string{alarm.NoWrites, "failover-not-ready", unrestorable} {
-			if r, _ := alarm.Lookup(kind); !p.Overdue() && expects(s, p, notify.Fault{Kind: kind}) {
+		for _, kind := range []alarm.Kind{alarm.NoWrites, alarm.FailoverNotReady, alarm.ArchiveUnrestorable} {
+			if r := kind.Definition(); !p.Overdue() && expects(s, p, notify.Fault{Kind: kind}) {
 				v |= r.Blocks
 			}
 		}
@@ -110,7 +110,7 @@ func excused(all []notify.Fault, s api.Status) (v notify.Verdicts) {
 		}
 	}
 	if s.Stopped() || s.WasStopped { // a stop completes the archive, unless the archive fails
-		v &^= notify.Restore
+		v &^= alarm.Restore
 	}
 	return v
 }

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -16,7 +16,7 @@ func rollingBack(phase cluster.RollbackPhase) api.Status {
 	s := api.Status{Known: true, Epoch: 2, Primary: "a", Asked: "a", Rollback: &api.Rollback{Phase: phase},
 		Planned: []api.Plan{{Kind: api.PlanRollback, Age: time.Minute}},
 		Members: []api.Member{
-			{Node: "a", Role: api.RolePrimary, Answers: true, Alarms: map[string]string{}},
+			{Node: "a", Role: api.RolePrimary, Answers: true, Alarms: alarm.Active{}},
 			{Node: "b", Role: api.RoleStandby, Answers: true, State: api.StateStreaming},
 			{Node: "c", Role: api.RoleStandby, Answers: true, State: api.StateStreaming},
 		}}
@@ -34,29 +34,29 @@ func TestRollbackAccountsOnlyForItsEffects(t *testing.T) {
 	for name, c := range map[string]struct {
 		phase         cluster.RollbackPhase
 		change        func(*api.Status)
-		planned, told []string
+		planned, told []alarm.Kind
 	}{
-		"writes stop":                {stopping, nothing, []string{alarm.NoWrites}, nil},
-		"an agent restarts":          {starting, down, []string{alarm.NoWrites, unready, alarm.MemberDown}, nil},
-		"two agents restart":         {starting, twoDown, []string{alarm.NoMajority}, nil},
-		"a standby has yet to start": {done, behind, []string{unready, alarm.StandbyDown}, nil},
-		"a member stays down":        {done, down, nil, []string{unready, alarm.MemberDown}},
-		"two members stay down":      {done, twoDown, nil, []string{alarm.NoMajority}},
-		"abandoned for a member":     {abandoned, down, nil, []string{unready, alarm.MemberDown}},
-		"writes stop afterwards":     {done, func(s *api.Status) { s.Open = false }, nil, []string{alarm.NoWrites}},
-		"it is overdue":              {stopping, func(s *api.Status) { s.Planned[0].Age = time.Hour }, nil, []string{alarm.NoWrites}},
-		"the bucket fails": {done, func(s *api.Status) { s.Archive.Failure, s.Members[0].Alarms[ArchiveFailing] = "denied", "text" },
-			nil, []string{ArchiveFailing}},
+		"writes stop":                {stopping, nothing, []alarm.Kind{alarm.NoWrites}, nil},
+		"an agent restarts":          {starting, down, []alarm.Kind{alarm.NoWrites, unready, alarm.MemberDown}, nil},
+		"two agents restart":         {starting, twoDown, []alarm.Kind{alarm.NoMajority}, nil},
+		"a standby has yet to start": {done, behind, []alarm.Kind{unready, alarm.StandbyDown}, nil},
+		"a member stays down":        {done, down, nil, []alarm.Kind{unready, alarm.MemberDown}},
+		"two members stay down":      {done, twoDown, nil, []alarm.Kind{alarm.NoMajority}},
+		"abandoned for a member":     {abandoned, down, nil, []alarm.Kind{unready, alarm.MemberDown}},
+		"writes stop afterwards":     {done, func(s *api.Status) { s.Open = false }, nil, []alarm.Kind{alarm.NoWrites}},
+		"it is overdue":              {stopping, func(s *api.Status) { s.Planned[0].Age = time.Hour }, nil, []alarm.Kind{alarm.NoWrites}},
+		"the bucket fails": {done, func(s *api.Status) { s.Archive.Failure, s.Members[0].Alarms[alarm.ArchiveFailing] = "denied", "text" },
+			nil, []alarm.Kind{alarm.ArchiveFailing}},
 		"commits are lost": {starting, func(s *api.Status) { s.Members[0].Alarms["commits-lost"] = "text" },
-			[]string{alarm.NoWrites}, []string{"commits-lost"}},
+			[]alarm.Kind{alarm.NoWrites}, []alarm.Kind{"commits-lost"}},
 	} {
 		s := rollingBack(c.phase)
 		c.change(&s)
-		var planned, told []string
+		var planned, told []alarm.Kind
 		for _, f := range Of(s) {
-			if f.Planned == string(api.PlanRollback) && f.Severity == notify.Info {
+			if f.Planned == string(api.PlanRollback) && f.Severity == alarm.Info {
 				planned = append(planned, f.Kind)
-			} else if f.Severity != notify.Info {
+			} else if f.Severity != alarm.Info {
 				told = append(told, f.Kind)
 			}
 		}
@@ -88,7 +88,7 @@ func TestRollbackIsTold(t *testing.T) {
 		s := rollingBack(c.phase)
 		s.Rollback.Since, s.Rollback.Ended, s.Rollback.GivenUp = 7, ended, &api.Position{Timeline: 1, LSN: "0/3000000"}
 		told := slices.ContainsFunc(Observe(s, make([]*api.Local, len(s.Members)), Past{}, ended.Add(c.after)).Faults, func(f notify.Fault) bool {
-			return f.Key == "rolled-back/7" && f.Event && f.Severity == notify.Warning
+			return f.Key == "rolled-back/7" && f.Event && f.Severity == alarm.Warning
 		})
 		if told != c.want {
 			t.Errorf("%s, after %s: told is %t", c.phase, c.after, told)

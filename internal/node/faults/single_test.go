@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
@@ -18,14 +18,14 @@ import (
 
 func oneNode() api.Status {
 	return api.Status{Known: true, Open: true, Epoch: 1, Primary: "a", Asked: "a", Degraded: &api.Degraded{},
-		Members: []api.Member{{Node: "a", Role: api.RolePrimary, Answers: true, LSN: "0/1", Alarms: map[string]string{"degraded": "text"}}}}
+		Members: []api.Member{{Node: "a", Role: api.RolePrimary, Answers: true, LSN: "0/1", Alarms: alarm.Active{"degraded": "text"}}}}
 }
 
 func TestOneNodeHearsOfNoOtherMembers(t *testing.T) {
-	needOthers := []string{alarm.PrimaryChanged, alarm.StandbyDown, "degraded", "failover-not-ready", "zone-degraded", "link-blocked", "replay-stalled",
+	needOthers := []alarm.Kind{alarm.PrimaryChanged, alarm.StandbyDown, "degraded", "failover-not-ready", "zone-degraded", "link-blocked", "replay-stalled",
 		"replay-broken", "wait-cancelled", "duplicate-name", "slot-unsynced"}
 	others := regexp.MustCompile(`(?i)members|others|other (agent|member)|every member|standby|failover|copy fewer|former primary`)
-	for kind := range rules {
+	for _, kind := range append(alarm.OfMembers(nil), alarm.Derived.Kinds...) {
 		if f := fit(oneNode(), newFault(kind, "a", "a", "")); !slices.Contains(needOthers, kind) && others.MatchString(f.Meaning+f.Action) {
 			t.Errorf("%s: %s %s", kind, f.Meaning, f.Action)
 		}
@@ -43,7 +43,7 @@ func TestWhatOneNodeTells(t *testing.T) {
 		change  func(*api.Status)
 		uptime  time.Duration
 		wasOpen bool
-		want    string
+		want    alarm.Kind
 	}{
 		"healthy":              {func(*api.Status) {}, time.Hour, true, ""},
 		"electing itself":      {func(s *api.Status) { s.Known, s.Open = false, false }, 9 * time.Second, false, ""},
@@ -59,7 +59,7 @@ func TestWhatOneNodeTells(t *testing.T) {
 		"no damage ever":       {func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{} }, time.Hour, true, ""},
 		"an old loss":          {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now.Add(-2 * eventAge)} }, time.Hour, true, ""},
 	} {
-		s, got := oneNode(), ""
+		s, got := oneNode(), alarm.Kind("")
 		c.change(&s)
 		for _, f := range Observe(s, []*api.Local{{Uptime: c.uptime}}, Past{WasOpen: c.wasOpen}, now).Faults {
 			got += f.Kind
@@ -72,11 +72,11 @@ func TestWhatOneNodeTells(t *testing.T) {
 
 func TestArchiveAdviceFollowsTheCause(t *testing.T) {
 	s := oneNode()
-	s.Members[0].Alarms[ArchiveFailing] = "text"
+	s.Members[0].Alarms[alarm.ArchiveFailing] = "text"
 	for _, open := range []bool{true, false} {
 		s.Open = open
 		if !slices.ContainsFunc(Of(s), func(f notify.Fault) bool {
-			return f.Kind == ArchiveFailing && strings.Contains(f.Action, "primary working first") != open
+			return f.Kind == alarm.ArchiveFailing && strings.Contains(f.Action, "primary working first") != open
 		}) {
 			t.Errorf("open %t: %+v", open, Of(s))
 		}
@@ -85,7 +85,7 @@ func TestArchiveAdviceFollowsTheCause(t *testing.T) {
 
 func TestArchiveWithoutAPrimaryIsUnknown(t *testing.T) {
 	s := oneNode()
-	s.Open, s.Archive.URL, s.Archive.Backups, s.Members[0].Alarms[ArchiveFailing] = false, "file:///archive", 1, "no primary is archiving WAL"
+	s.Open, s.Archive.URL, s.Archive.Backups, s.Members[0].Alarms[alarm.ArchiveFailing] = false, "file:///archive", 1, "no primary is archiving WAL"
 	if got := s.Restore(); got.Answer != api.Unknown {
 		t.Errorf("an archive that was sound: %+v", got)
 	}
@@ -109,7 +109,7 @@ func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
 	s := oneNode()
 	s.Epoch, s.Archive.URL, s.Archive.Unrestorable = 2, "file:///archive", backup.NotListed
 	o := Observe(s, []*api.Local{{Uptime: time.Hour}}, Past{}, time.Now())
-	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, newFault(unrestorable, "a", "a", "").Key) {
+	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, newFault(alarm.ArchiveUnrestorable, "a", "a", "").Key) {
 		t.Errorf("a restore is %+v, and the notifier sees %+v", s.Restore(), o)
 	}
 	s.Archive.Error = "access denied"
@@ -131,9 +131,9 @@ func TestFailoverNamesTheKilledProcess(t *testing.T) {
 func TestEarlyWarningDoesNotExplainAnUnreadyFailover(t *testing.T) {
 	early := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(time.Hour)}}}
 	due := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(-time.Hour)}}, Problem: "text"}
-	for _, kind := range []string{"config-invalid", "data-directory", "cert-expiry"} {
+	for _, kind := range []alarm.Kind{"config-invalid", "data-directory", "cert-expiry"} {
 		for want, m := range map[bool]api.Member{false: early, true: due} {
-			m.Node, m.Role, m.Alarms = "b", api.RoleStandby, map[string]string{kind: "text"}
+			m.Node, m.Role, m.Alarms = "b", api.RoleStandby, alarm.Active{kind: "text"}
 			explains := explainer(api.Status{Primary: "a", Members: []api.Member{m}})
 			if got := explains(newFault(kind, "b", "", "text"), newFault("failover-not-ready", "a", "", "text")); got != want {
 				t.Errorf("%s: got %v, want %v", kind, got, want)
@@ -143,7 +143,7 @@ func TestEarlyWarningDoesNotExplainAnUnreadyFailover(t *testing.T) {
 }
 
 func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
-	for _, kind := range []string{"read-only", "logins-fail"} {
+	for _, kind := range []alarm.Kind{"read-only", "logins-fail"} {
 		s := oneNode()
 		s.Members[0].Alarms[kind] = "text"
 		var p api.Proxy

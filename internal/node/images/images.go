@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -33,7 +33,7 @@ type Watcher struct {
 // New returns a Watcher. ask returns the status of every member.
 func New(p *process.Process, obs *observe.Observations, ask func(context.Context) (cluster.Membership, []*api.Local, []error)) *Watcher {
 	return &Watcher{proc: p, obs: obs, askAll: ask,
-		wentBack: latch.New(alarmWentBack, p.Config.State, p.Alarms, p.Log), inDoubt: latch.New(alarmInDoubt, p.Config.State, p.Alarms, p.Log)}
+		wentBack: latch.New(alarm.DataWentBack, p.Config.State, p.Alarms, p.Log), inDoubt: latch.New(alarm.CommitsInDoubt, p.Config.State, p.Alarms, p.Log)}
 }
 
 // Latches returns the alarms that stay up until an operator acknowledges them.
@@ -50,8 +50,6 @@ const (
 	confirmedFile   = "confirmed-lsn"
 	confirmedFields = "1 %016X %08X %016X\n" // format, incarnation, timeline, LSN
 )
-
-var alarmWentBack = alarm.Define("data-went-back")
 
 // Run records the confirmed position while this node is the primary. It raises an alarm if the data
 // directory is older than that position, and no other member has brought those commits back.

@@ -7,11 +7,8 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
-
-var alarmInDoubt = alarm.Define("commits-in-doubt")
 
 func (w *Watcher) Unwitnessed(ctx context.Context, t cluster.Timeline) []string {
 	v := w.obs.Latest()

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -36,7 +36,7 @@ func TestReleasedAlarmFiles(t *testing.T) {
 			stopped, cancel := context.WithCancel(t.Context())
 			cancel()
 			w.Run(stopped, 0)
-			if got, want := w.proc.Alarms.Active()[kind], strings.TrimSuffix(string(r.Read(t, dir+"/"+kind)), "\n"); got != want || want == "" {
+			if got, want := w.proc.Alarms.Active()[alarm.Kind(kind)], strings.TrimSuffix(string(r.Read(t, dir+"/"+kind)), "\n"); got != want || want == "" {
 				t.Errorf("the alarm %s is %q, want %q", kind, got, want)
 			}
 		})

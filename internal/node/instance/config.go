@@ -6,9 +6,9 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/peer"

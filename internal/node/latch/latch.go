@@ -12,7 +12,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -38,11 +38,11 @@ type Alarm struct {
 
 // New does no I/O. The first Sync raises the alarm if its file exists.
 func New(kind alarm.Kind, stateDir string, board *alarm.Board, log *slog.Logger) *Alarm {
-	return &Alarm{kind: kind, path: filepath.Join(stateDir, kind.String()), board: board, log: log}
+	return &Alarm{kind: kind, path: filepath.Join(stateDir, string(kind)), board: board, log: log}
 }
 
-// Name is the alarm's kind.
-func (a *Alarm) Name() string { return a.kind.String() }
+// Kind is the alarm's kind.
+func (a *Alarm) Kind() alarm.Kind { return a.kind }
 
 // HowToEnd is the last sentence of the alarm's text.
 func (a *Alarm) HowToEnd() string {
@@ -62,7 +62,7 @@ func (a *Alarm) Sync() {
 	defer a.diskMu.Unlock()
 	err := a.sync()
 	if err != nil && !a.failing {
-		a.log.Error("cannot keep an alarm on disk; retrying", "kind", a.Name(), "error", err)
+		a.log.Error("cannot keep an alarm on disk; retrying", "kind", a.kind, "error", err)
 	}
 	a.failing = err != nil
 }
@@ -104,7 +104,7 @@ func (a *Alarm) Acknowledge() (string, error) {
 		return "", fmt.Errorf("end the alarm: %w", err)
 	}
 	_ = atomicfile.SyncDir(filepath.Dir(a.path)) // at worst, the alarm returns after a power loss
-	a.log.Warn("alarm acknowledged", "kind", a.Name(), "text", text)
+	a.log.Warn("alarm acknowledged", "kind", a.kind, "text", text)
 	a.update(func() { a.saved, a.unsaved = nil, a.unsaved[len(unsaved):] })
 	return text, nil
 }

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
-var lost = alarm.Define("lost")
+var lost = alarm.Kind("lost")
 
 // start returns the alarm of an agent that has just started.
 func start(dir string) *Alarm {

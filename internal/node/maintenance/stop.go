@@ -13,13 +13,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
-	"github.com/holdfast-db/holdfast/internal/node/instance/checker"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -64,7 +64,7 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 			return ctx.Err()
 		}
 		last, _ = agent.Status(ctx)
-		if text := member(last, o.Config.Node).Alarms[checker.AlarmConfigInvalid.String()]; text != "" {
+		if text := member(last, o.Config.Node).Alarms[alarm.ConfigInvalid]; text != "" {
 			fmt.Fprintf(progress, "Warning: correct this before the node starts again: %s\n", text)
 		}
 		if err := terminate(pidfd); err != nil {

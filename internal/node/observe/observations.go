@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -43,10 +43,10 @@ type Observations struct {
 	mu         sync.Mutex
 	latest     Snapshot
 	heartbeats map[cluster.NodeID]Heartbeat
-	alarms     map[string]string       // raised by the core
-	cleared    map[string]time.Time    // alarms that are over but still shown
-	streamed   map[cluster.NodeID]bool // seen at either end of a WAL stream
-	ownWAL     *cluster.Postgres       // see OwnWAL
+	alarms     alarm.Active             // raised by the core
+	cleared    map[alarm.Kind]time.Time // alarms that are over but still shown
+	streamed   map[cluster.NodeID]bool  // seen at either end of a WAL stream
+	ownWAL     *cluster.Postgres        // see OwnWAL
 	journal    journal
 	planLog    faults.PlanLog
 	failedID   uint64 // the effect of latest.Failed
@@ -62,7 +62,7 @@ type Heartbeat struct {
 // New loads the failover history from stateDir.
 func New(self cluster.NodeID, stateDir string, board *alarm.Board, log *slog.Logger) *Observations {
 	o := &Observations{self: self, dir: stateDir, log: log, board: board, journal: journal{self: self},
-		heartbeats: map[cluster.NodeID]Heartbeat{}, alarms: map[string]string{}, cleared: map[string]time.Time{}, streamed: map[cluster.NodeID]bool{}}
+		heartbeats: map[cluster.NodeID]Heartbeat{}, alarms: alarm.Active{}, cleared: map[alarm.Kind]time.Time{}, streamed: map[cluster.NodeID]bool{}}
 	if err := o.journal.load(o.dir); err != nil {
 		o.log.Warn("cannot read failover history", "error", err)
 	}
@@ -228,12 +228,12 @@ func (o *Observations) Failovers() ([]api.Failover, int) {
 func (o *Observations) RecordAlarm(x cluster.Alarm) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	switch kind := x.Kind.String(); {
+	switch kind := x.Kind; {
 	case x.On:
 		o.alarms[kind] = x.Text
 		delete(o.cleared, kind)
 		o.log.Warn("alarm", "kind", kind, "text", x.Text)
-	case x.Kind == cluster.AlarmAmnesiac && !x.Resolved: // the core clears it after the election, but an operator must see it
+	case x.Kind == alarm.Amnesiac && !x.Resolved: // the core clears it after the election, but an operator must see it
 		o.cleared[kind] = time.Now()
 	default:
 		delete(o.alarms, kind)
@@ -244,7 +244,7 @@ func (o *Observations) RecordAlarm(x cluster.Alarm) {
 const clearedAlarmShown = time.Hour
 
 // ActiveAlarms returns the alarms of the core and of the board.
-func (o *Observations) ActiveAlarms() map[string]string {
+func (o *Observations) ActiveAlarms() alarm.Active {
 	out := o.board.Active()
 	o.mu.Lock()
 	defer o.mu.Unlock()

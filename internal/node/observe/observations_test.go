@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // TestFailedRebuild: why a directory could not be copied is told as a warning, once,
@@ -51,12 +51,12 @@ func TestFailedRebuild(t *testing.T) {
 func TestAmnesiacAlarmEndsWithItsCause(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	o := New("", t.TempDir(), alarm.NewBoard(log), log)
-	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac, On: true, Text: "b"})
-	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac})
+	o.RecordAlarm(cluster.Alarm{Kind: alarm.Amnesiac, On: true, Text: "b"})
+	o.RecordAlarm(cluster.Alarm{Kind: alarm.Amnesiac})
 	if o.ActiveAlarms()["amnesiac"] == "" {
 		t.Error("the alarm ended with the Raft leadership")
 	}
-	o.RecordAlarm(cluster.Alarm{Kind: cluster.AlarmAmnesiac, Resolved: true})
+	o.RecordAlarm(cluster.Alarm{Kind: alarm.Amnesiac, Resolved: true})
 	if text := o.ActiveAlarms()["amnesiac"]; text != "" {
 		t.Errorf("the alarm is up after the rebuild: %s", text)
 	}

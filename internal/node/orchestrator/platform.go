@@ -5,18 +5,9 @@ import (
 	"context"
 	"net/netip"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
-)
-
-// Alarms that a Platform raises.
-var (
-	AlarmServiceUpdate = alarm.Define("service-update")
-	AlarmAppRole       = alarm.Define("app-role")
-	AlarmSecretMissing = alarm.Define("secret-missing")
-	AlarmValuesPending = alarm.Define("values-pending")
-	AlarmNotifySecret  = alarm.Define("notify-secret")
 )
 
 // Platform connects the agent to an orchestrator. It takes no part in elections.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
 
 // This file detects rows that a primary has lost by writing to a damaged page.
@@ -15,8 +14,6 @@ import (
 // Postgres treats a zeroed or missing page as free space, and it trusts an outdated or misplaced
 // one. When a primary writes to such a page, replication replaces the sound copies on all other
 // members. The page then looks sound everywhere, but its earlier rows are gone.
-
-var alarmRowsLost = alarm.Define("rows-lost")
 
 // acceptedByPostgres reports whether Postgres uses a page with this problem without an error.
 func (p Problem) acceptedByPostgres() bool {

@@ -17,9 +17,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
@@ -147,7 +147,7 @@ type Service struct {
 func New(o Options, c config.PageCheckPolicy) *Service {
 	s := &Service{Options: o, dir: dataDir{o.DataDir, o.AsPostgres}, config: c, wake: make(chan struct{}, 1), hints: make(chan Cursor, 16),
 		pausedUntil: map[cluster.NodeID]time.Time{}}
-	s.RowsLost = latch.New(alarmRowsLost, o.StateDir, o.Alarms, o.Log)
+	s.RowsLost = latch.New(alarm.RowsLost, o.StateDir, o.Alarms, o.Log)
 	s.RowsLost.Describe = s.rowsLostText
 	s.file.Path = filepath.Join(o.StateDir, stateName)
 	text, found, err := s.file.Load()

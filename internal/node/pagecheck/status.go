@@ -6,14 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
-)
-
-var (
-	alarmDamaged = alarm.Define("pages-damaged")
-	alarmOverdue = alarm.Define("page-check-overdue")
 )
 
 // Finding is the first damaged block of one file of a relation.
@@ -143,6 +138,6 @@ func (s *Service) raiseAlarms() {
 		}
 	}
 	s.RowsLost.Sync()
-	s.Alarms.Set(alarmDamaged, damaged)
-	s.Alarms.Set(alarmOverdue, overdue)
+	s.Alarms.Set(alarm.PagesDamaged, damaged)
+	s.Alarms.Set(alarm.PageCheckOverdue, overdue)
 }

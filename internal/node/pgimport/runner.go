@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/copyschema"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/cutover"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"

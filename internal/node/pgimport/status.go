@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/follow"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/catalog"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
@@ -21,11 +21,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/text/units"
-)
-
-var (
-	alarmFailing = alarm.Define("import-failing")
-	alarmWAL     = alarm.Define("import-holds-wal")
 )
 
 const retainedWALAlarm = 1 << 30
@@ -202,8 +197,8 @@ func (r *Runner) raiseAlarms() {
 			wal = fmt.Sprintf("the source keeps %s of WAL for the import into %s: watch its disk, or run `holdfast import abort`", units.Bytes(*n), st.Database)
 		}
 	}
-	r.host.Alarms.Set(alarmFailing, failing)
-	r.host.Alarms.Set(alarmWAL, wal)
+	r.host.Alarms.Set(alarm.ImportFailing, failing)
+	r.host.Alarms.Set(alarm.ImportHoldsWAL, wal)
 }
 
 // Active reports whether an import has begun on this primary and not ended.

@@ -10,6 +10,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/kube"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -60,7 +61,7 @@ func (p *platform) watchMounts(ctx context.Context, agent orchestrator.Control) 
 			problem = fmt.Sprintf("Secrets that the pods mount are deleted. Before a pod restarts, copy these files from %s in %s into their keys: %s",
 				p.CADir, p.Name, strings.Join(lasting, "; "))
 		}
-		agent.Alarms().Set(orchestrator.AlarmSecretMissing, problem)
+		agent.Alarms().Set(alarm.SecretMissing, problem)
 	}
 }
 

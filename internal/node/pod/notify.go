@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
@@ -97,7 +98,7 @@ func (p *platform) followNotify(ctx context.Context, agent orchestrator.Control)
 		if err != nil {
 			problem = "cannot use the Secret in notify.existingSecret: " + err.Error()
 		}
-		agent.Alarms().Set(orchestrator.AlarmNotifySecret, problem)
+		agent.Alarms().Set(alarm.NotifySecret, problem)
 		if !wait.Sleep(ctx, 5*time.Second) {
 			return
 		}

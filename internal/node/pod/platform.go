@@ -15,6 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -188,11 +189,11 @@ func (p *platform) maintainServices(ctx context.Context, agent orchestrator.Cont
 		switch err := p.updateServices(ctx, agent, last); {
 		case err == nil:
 			working = time.Now()
-			agent.Alarms().Set(orchestrator.AlarmServiceUpdate, "")
+			agent.Alarms().Set(alarm.ServiceUpdate, "")
 		case time.Since(working) < alarmAfter:
 			pause = retryInterval
 		default:
-			agent.Alarms().Set(orchestrator.AlarmServiceUpdate, err.Error())
+			agent.Alarms().Set(alarm.ServiceUpdate, err.Error())
 		}
 		select {
 		case <-ctx.Done():

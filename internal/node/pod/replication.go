@@ -9,6 +9,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -56,9 +57,9 @@ func (p *platform) followReplication(ctx context.Context, agent orchestrator.Con
 		}
 		if err == nil {
 			working = time.Now()
-			agent.Alarms().Set(orchestrator.AlarmValuesPending, "")
+			agent.Alarms().Set(alarm.ValuesPending, "")
 		} else if time.Since(working) > replicationPatience {
-			agent.Alarms().Set(orchestrator.AlarmValuesPending, "cannot apply the release's mode and k: "+err.Error())
+			agent.Alarms().Set(alarm.ValuesPending, "cannot apply the release's mode and k: "+err.Error())
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -44,7 +45,7 @@ func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) 
 			}
 		}
 		p.passwordInForce.Store(inForce)
-		agent.Alarms().Set(orchestrator.AlarmAppRole, problem)
+		agent.Alarms().Set(alarm.AppRole, problem)
 	}
 }
 

@@ -10,11 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 )
-
-var alarmFailed = alarm.Define("hook-failed")
 
 // Role is the value of HOLDFAST_ROLE.
 type Role string
@@ -148,7 +146,7 @@ func (r *Runner) runLatest(ctx context.Context, previous Role) (role Role, ok bo
 	err := e.Run(ctx, hooks)
 	switch {
 	case err == nil:
-		r.board.Set(alarmFailed, "")
+		r.board.Set(alarm.HookFailed, "")
 		if len(hooks.OnRoleChange) > 0 {
 			r.log.Info("role hook finished", "role", e.Role, "took", time.Since(began).Round(time.Millisecond))
 		}
@@ -158,7 +156,7 @@ func (r *Runner) runLatest(ctx context.Context, previous Role) (role Role, ok bo
 		r.mu.Lock()
 		r.failures++
 		r.mu.Unlock()
-		r.board.Set(alarmFailed, fmt.Sprintf("hooks.on_role_change failed for role %s and will be retried: %v", e.Role, err))
+		r.board.Set(alarm.HookFailed, fmt.Sprintf("hooks.on_role_change failed for role %s and will be retried: %v", e.Role, err))
 	}
 	return e.Role, err == nil
 }

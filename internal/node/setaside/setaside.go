@@ -13,10 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
@@ -26,8 +26,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-var alarmSetAside = alarm.Define("data-set-aside")
 
 const (
 	fileName       = "set-aside.json"
@@ -147,10 +145,10 @@ func Watch(ctx context.Context, p *process.Process) {
 	for !p.Member.Witness {
 		found := datadir.FindSetAside(p.Config.Postgres.Data, setAsideSuffix)
 		if len(found) == 0 {
-			p.Alarms.Set(alarmSetAside, "")
+			p.Alarms.Set(alarm.DataSetAside, "")
 			return
 		}
-		p.Alarms.Set(alarmSetAside, "this node had another history than the cluster, as after a revert to disk images or a second bootstrap. Its commits are only in "+strings.Join(found, ", ")+
+		p.Alarms.Set(alarm.DataSetAside, "this node had another history than the cluster, as after a revert to disk images or a second bootstrap. Its commits are only in "+strings.Join(found, ", ")+
 			": copy out what you need, then remove it; see docs/cluster/disaster-recovery.md")
 		if !wait.Sleep(ctx, 5*time.Second) {
 			return

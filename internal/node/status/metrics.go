@@ -8,8 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
@@ -83,20 +82,14 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func alarmMetrics(_ *Reporter, l api.Local, m metrics) {
-	report := func(kind string) {
+	for _, kind := range alarm.OfMembers(nil) {
 		_, on := l.Alarms[kind]
-		m.flag("alarm", "1 while the alarm of this kind is active.", on, "kind", kind)
-	}
-	for _, k := range cluster.Alarms() {
-		report(k.String())
-	}
-	for _, k := range alarm.Kinds() {
-		report(k.String())
+		m.flag("alarm", "1 while the alarm of this kind is active.", on, "kind", string(kind))
 	}
 }
 
 func clusterMetrics(_ *Reporter, l api.Local, m metrics) {
-	_, cut := l.Alarms[cluster.AlarmNoQuorum.String()]
+	_, cut := l.Alarms[alarm.NoQuorum]
 	m.flag("up", "1 if the agent can read the cluster state from Raft.", l.Known && !cut)
 	m.flag("primary_open", "1 if this node is the primary and accepts writes.", l.Open && l.RefusesClients() == "")
 	m.flag("register_leader", "1 if this node is the Raft leader.", l.Leads)

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -18,8 +18,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/store"
 )
 
-var alarmExample = alarm.Define("example")
-
 func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	var log bytes.Buffer
 	p := &process.Process{Config: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, Alarms: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
@@ -27,13 +25,13 @@ func TestAlarmReachesMetricsAndLog(t *testing.T) {
 		Certificates: func() []api.Certificate { return nil }, Flushing: func() bool { return false }, RecoveryAbandoned: func() string { return "" },
 		Restored: func() *restored.Copy { return nil }}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
-		a.proc.Alarms.Set(alarmExample, step.text)
-		if got := a.Local().Alarms["example"]; got != step.text {
+		a.proc.Alarms.Set(alarm.HookFailed, step.text)
+		if got := a.Local().Alarms["hook-failed"]; got != step.text {
 			t.Errorf("status shows %q, want %q", got, step.text)
 		}
 		w := httptest.NewRecorder()
 		a.MetricsHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
-		if want := `holdfast_alarm{cluster="c",kind="example",node="n"} ` + step.value; !strings.Contains(w.Body.String(), want) {
+		if want := `holdfast_alarm{cluster="c",kind="hook-failed",node="n"} ` + step.value; !strings.Contains(w.Body.String(), want) {
 			t.Errorf("no %s in\n%s", want, w.Body)
 		}
 	}

@@ -8,15 +8,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 )
-
-var alarmNotifyFailing = alarm.Define("notify-failing")
 
 // scrapeValid is how long one request for /metrics shows that somebody is watching.
 const scrapeValid = 10 * time.Minute
@@ -37,7 +35,7 @@ type Notifications struct {
 func newNotifications(p *process.Process, status *Reporter) *Notifications {
 	n := &Notifications{proc: p, status: status}
 	n.notifier = notify.New(notify.Options{Subject: p.Config.Cluster, Host: p.Config.Node, File: filepath.Join(p.Config.State, "notifications.json"),
-		Observe: n.observe, OnFailure: func(text string) { p.Alarms.Set(alarmNotifyFailing, text) }, Log: p.Log}, p.Config.Notify)
+		Observe: n.observe, OnFailure: func(text string) { p.Alarms.Set(alarm.NotifyFailing, text) }, Log: p.Log}, p.Config.Notify)
 	return n
 }
 

@@ -5,9 +5,8 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
@@ -32,7 +31,7 @@ func (r *overloadReport) update(s cluster.State, inst *instance.Instance, board 
 	}
 	r.text.Store(&text)
 	r.slow.Store(new(s.SlowPeers()))
-	board.Set(api.AlarmOverloaded, alarmText)
+	board.Set(alarm.Overloaded, alarmText)
 }
 
 func (r *overloadReport) isSlow(peer cluster.NodeID) bool {

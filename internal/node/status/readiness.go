@@ -6,13 +6,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
-
-// AlarmFailoverNotReady is raised on the primary and the Raft leader while a failover would fail.
-var AlarmFailoverNotReady = alarm.Define("failover-not-ready")
 
 // notReadyAlarmAfter keeps a switchover or an agent restart from raising the alarm.
 const notReadyAlarmAfter = 5 * time.Second
@@ -46,7 +43,7 @@ func (r *Reporter) CommitsBlocked() bool { return r.readiness.blocked.Load() }
 // update runs at every tick of the event loop.
 func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
 	obstacle, v := s.UrgentObstacle(), s.View() // the others raise warnings of their own
-	r.unready = alarm.Unready(board.Active())
+	r.unready = board.Active().Unready()
 	verdict := obstacle
 	for _, m := range v.ClusterState.S { // these have alarms of their own
 		text := heard[m.Node].Unready
@@ -69,8 +66,8 @@ func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[clust
 	case time.Since(r.since) >= notReadyAlarmAfter && (v.Primary || v.Leads):
 		text = notReadyPrefix + obstacle
 	}
-	board.Set(AlarmFailoverNotReady, text)
-	board.Set(alarmLinkBlocked, s.LinkFaults())
+	board.Set(alarm.FailoverNotReady, text)
+	board.Set(alarm.LinkBlocked, s.LinkFaults())
 }
 
 // contradicted returns the members whose answers do not confirm their last heartbeats. A heartbeat
@@ -111,6 +108,3 @@ func hasStandbys(r cluster.ClusterState) bool {
 	}
 	return false
 }
-
-// alarmLinkBlocked is raised on a member that cannot connect to another one that is running.
-var alarmLinkBlocked = alarm.Define("link-blocked")

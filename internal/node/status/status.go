@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
@@ -132,10 +132,10 @@ func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*ap
 	reason, urgent := r.readiness.verdict(r.readiness.contradicted(roster, answers)...)
 	s.FailoverReady, s.FailoverReason = urgent == "", urgent
 	for _, m := range s.Members { // the primary or the Raft leader may see an obstacle that this member does not
-		if text := m.Alarms[AlarmFailoverNotReady.String()]; text != "" && s.FailoverReady && m.Node != s.Asked {
+		if text := m.Alarms[alarm.FailoverNotReady]; text != "" && s.FailoverReady && m.Node != s.Asked {
 			s.FailoverReady, s.FailoverReason = false, "as seen from "+m.Node+", "+strings.TrimPrefix(text, notReadyPrefix)
 		}
-		if text := alarm.Unready(m.Alarms); text != "" && s.FailoverReady && m.InS { // its next heartbeat will say so too
+		if text := m.Alarms.Unready(); text != "" && s.FailoverReady && m.InS { // its next heartbeat will say so too
 			s.FailoverReady, s.FailoverReason = false, m.Node+": "+text
 		}
 	}

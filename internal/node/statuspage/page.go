@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
@@ -74,7 +75,7 @@ func Write(w io.Writer, s api.Status, now time.Time) error { return page.Execute
 func newView(s api.Status, now time.Time) view {
 	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(style), Script: template.JS(script), Plans: faults.PlanNotes(s), Answers: answers(s), Chart: newTimeline(s, now)}
 	v.Waiting = slices.Concat(s.Waiting, api.RollbackNotes(s, now), faults.CrashNotes(s, now), api.SavedWALNotes(s.Members))
-	v.Faults = slices.DeleteFunc(faults.Incidents(s), func(i notify.Incident) bool { return i.Worst() == notify.Info })
+	v.Faults = slices.DeleteFunc(faults.Incidents(s), func(i notify.Incident) bool { return i.Worst() == alarm.Info })
 	for _, m := range s.Members {
 		if m.Role == api.RolePrimary {
 			v.Leader = append(v.Leader, memberBox(s, m))
@@ -134,7 +135,7 @@ func memberBox(s api.Status, m api.Member) box {
 		b.Facts = append(b.Facts, "zone "+m.Zone)
 	}
 	if kinds := s.AlarmKinds(m); len(kinds) > 0 {
-		b.Facts = append(b.Facts, "alarms: "+strings.Join(kinds, ", "))
+		b.Facts = append(b.Facts, "alarms: "+strings.Join(alarm.Names(kinds), ", "))
 	}
 	return b
 }

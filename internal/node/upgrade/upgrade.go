@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -116,7 +117,7 @@ func (u *Upgrader) facts(ctx context.Context) change.UpgradeFacts {
 	_, answers, _ := u.parts.Status.AskAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Known {
-			_, cannotLead := l.Alarms[cluster.AlarmCannotLead.String()]
+			_, cannotLead := l.Alarms[alarm.CannotLead]
 			f.Members = append(f.Members, change.UpgradeMember{Node: l.Node, Version: l.ClusterState.Version, Busy: l.Busy, Failing: l.Failed != nil || cannotLead,
 				Cloning: l.Copying != nil, Flushing: l.Flushing, Postgres: l.Postgres})
 		}

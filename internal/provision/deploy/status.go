@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 // status is part of `holdfast status --json`.
@@ -27,7 +29,7 @@ type member struct {
 	Answers, Fenced, Promotable bool
 	InS                         bool `json:"in_s"`
 	SameZone                    bool `json:"same_zone"`
-	Alarms                      map[string]string
+	Alarms                      alarm.Active
 	Notify                      struct{ Receivers []json.RawMessage }
 }
 

@@ -100,7 +100,7 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 func (s status) backedUp() bool {
 	for _, m := range s.Members {
 		for name := range m.Alarms {
-			if strings.HasPrefix(name, "archive-") || strings.HasPrefix(name, "backup-") {
+			if strings.HasPrefix(string(name), "archive-") || strings.HasPrefix(string(name), "backup-") {
 				return false
 			}
 		}

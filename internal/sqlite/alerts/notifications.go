@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
@@ -147,8 +148,8 @@ func (s *Notifications) Interrupted(i Interruption) {
 }
 
 // HasTold reports whether this host has told of an alarm, and not yet of its end.
-func (s *Notifications) HasTold(alarm string) bool {
-	return s != nil && slices.ContainsFunc(s.notifier.Report().Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm })
+func (s *Notifications) HasTold(kind alarm.Kind) bool {
+	return s != nil && slices.ContainsFunc(s.notifier.Report().Told, func(r notify.Record) bool { return r.Firing && r.Fault.Kind == kind })
 }
 
 // FoundDamageAtStart tells only once, because a host that is refused tries again.
@@ -165,11 +166,13 @@ func (s *Notifications) FoundDamageAtStart(cause error) {
 func (s *Notifications) TellCrashLoop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ExitDelay)
 	defer cancel()
-	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.Owes(replica.AlarmApplication) })
+	_ = wait.Until(ctx, ledgerPoll, func() bool { return !s.Owes(alarm.SQLiteApplication) })
 }
 
 // Owes reports whether this host has an alarm and a receiver, and no host has told of that alarm.
-func (s *Notifications) Owes(alarm string) bool { return s != nil && s.situation().hasYetToTell(alarm) }
+func (s *Notifications) Owes(kind alarm.Kind) bool {
+	return s != nil && s.situation().hasYetToTell(kind)
+}
 
 // Test sends a message to each receiver. host names this one if it has none.
 func (s *Notifications) Test(ctx context.Context, host string) []notify.Result {
@@ -191,7 +194,7 @@ func (s *Notifications) Amend(h *health.Health) {
 		return
 	}
 	if text := *s.failure.Load(); text != "" {
-		h.Raise(replica.AlarmNotify, errors.New(strings.Replace(text, "notify test`", "notify test --sqlite DB`", 1)))
+		h.Raise(alarm.SQLiteNotifyFailing, errors.New(strings.Replace(text, "notify test`", "notify test --sqlite DB`", 1)))
 	}
 }
 
@@ -213,7 +216,7 @@ func (s *Notifications) situation() situation {
 		}
 		current.inRole, current.writable, current.noBucket = now.Sub(s.roleSince), now.Sub(s.writableSince), now.Sub(s.contact)
 		current.deploying = now.Sub(s.handoverAt) < deployLimit
-		if current.cutOff() || current.health.Has(replica.AlarmBucket) {
+		if current.cutOff() || current.health.Has(alarm.SQLiteBucket) {
 			s.outageAt = now
 		}
 		current.resuming = now.Sub(s.outageAt) < resumeGrace

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -34,7 +35,7 @@ type situation struct {
 }
 
 func (s situation) observation() notify.Observation {
-	o := notify.Observation{Faults: s.faults(), Explains: rules.Explains, Silent: s.silent(), Unhealthy: s.unhealthy()}
+	o := notify.Observation{Faults: s.faults(), Explains: notify.Explains, Silent: s.silent(), Unhealthy: s.unhealthy()}
 	if s.cutOff() || !s.health.Ready {
 		o.Only = s.self.Node
 	}
@@ -43,7 +44,7 @@ func (s situation) observation() notify.Observation {
 		for i := range r.Told {
 			r.Told[i].Age += p.age
 		}
-		gone := !p.Live(p.age) || p.Role == replica.RolePrimary && s.health.Has(replica.AlarmNoPrimary)
+		gone := !p.Live(p.age) || p.Role == replica.RolePrimary && s.health.Has(alarm.SQLiteNoPrimary)
 		if !gone {
 			r.Status, r.Active, r.Pending = p.Status, p.Active, p.Pending
 		}
@@ -58,53 +59,53 @@ func (s situation) observation() notify.Observation {
 }
 
 // hasYetToTell reports whether this host has an alarm and a receiver, and no host has told of that alarm.
-func (s situation) hasYetToTell(alarm string) bool {
-	matches := func(r notify.Record) bool { return r.Firing && r.Fault.Kind == alarm }
+func (s situation) hasYetToTell(kind alarm.Kind) bool {
+	matches := func(r notify.Record) bool { return r.Firing && r.Fault.Kind == kind }
 	hasTold := func(p peer) bool { return slices.ContainsFunc(p.Told, matches) }
 	hasReceiver := slices.ContainsFunc(s.self.Receivers, func(to notify.Receiver) bool { return to.Channel != notify.ByPing })
-	return s.health.Has(alarm) && hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
+	return s.health.Has(kind) && hasReceiver && !hasTold(peer{Notifier: s.self}) && !slices.ContainsFunc(s.peers, hasTold)
 }
 
 func (s situation) cutOff() bool {
-	return s.noBucket > contactLimit || s.health.Role == replica.RolePrimary && s.health.Has(replica.AlarmBucket)
+	return s.noBucket > contactLimit || s.health.Role == replica.RolePrimary && s.health.Has(alarm.SQLiteBucket)
 }
 
 func (s situation) faults() (all []notify.Fault) {
 	h := &s.health
 	for _, a := range h.Alarms {
-		switch own := a.Name == replica.AlarmStandby || a.Name == replica.AlarmNoRole; {
-		case a.Name == replica.AlarmNotify, rules[a.Name].Action == "": // or of a later release, whose host tells it
-		case a.Name == replica.AlarmStandby && s.cutOff() && s.askedOnce && !s.asked:
-			all = append(all, newFault(replica.AlarmNoPrimary, h.Primary, byBucket, "the primary has gone silent while the bucket is unreachable: no standby can take over until the bucket is back, and the commits since the outage began are in no backup"))
-		case a.Name == replica.AlarmStandby && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
-		case s.mayBeOutage() && (a.Name == replica.AlarmStandby || a.Name == replica.AlarmLag):
-		case h.Has(replica.AlarmApplication) && a.Name == replica.AlarmNoPrimary: // between two runs
-		case a.Name == replica.AlarmBucket && h.Relayed && s.primaryTells():
-		case a.Name == replica.AlarmNoPrimary && s.resuming: // the heartbeat may be from before the outage
+		switch own := a.Name == alarm.SQLiteStandbyStalled || a.Name == alarm.SQLiteNoRole; {
+		case a.Name == alarm.SQLiteNotifyFailing, !slices.Contains(alarm.SQLite.Kinds, a.Name): // or of a later release, whose host tells it
+		case a.Name == alarm.SQLiteStandbyStalled && s.cutOff() && s.askedOnce && !s.asked:
+			all = append(all, notify.NewFault(alarm.SQLiteNoPrimary, h.Primary, byBucket, "the primary has gone silent while the bucket is unreachable: no standby can take over until the bucket is back, and the commits since the outage began are in no backup"))
+		case a.Name == alarm.SQLiteStandbyStalled && (s.leavesOutageToPrimary() || s.resuming && !s.cutOff()):
+		case s.mayBeOutage() && (a.Name == alarm.SQLiteStandbyStalled || a.Name == alarm.SQLiteLag):
+		case h.Has(alarm.SQLiteApplication) && a.Name == alarm.SQLiteNoPrimary: // between two runs
+		case a.Name == alarm.SQLiteBucket && h.Relayed && s.primaryTells():
+		case a.Name == alarm.SQLiteNoPrimary && s.resuming: // the heartbeat may be from before the outage
 		case own:
 			all = append(all, hostFault(a.Name, s.self.Host, s.self.Node, a.Message))
 		case h.Role != replica.RolePrimary && s.cutOff(): // what it read about the primary is old
-		case h.Has(replica.AlarmBucket) && (a.Name == replica.AlarmLag || a.Name == replica.AlarmFailover): // these follow from it
-		case a.Name == replica.AlarmLag && s.resuming:
-			all = append(all, newFault(replica.AlarmBucket, cmp.Or(h.Primary, s.self.Host), byPrimary, a.Message))
+		case h.Has(alarm.SQLiteBucket) && (a.Name == alarm.SQLiteLag || a.Name == alarm.SQLiteFailoverNotReady): // these follow from it
+		case a.Name == alarm.SQLiteLag && s.resuming:
+			all = append(all, notify.NewFault(alarm.SQLiteBucket, cmp.Or(h.Primary, s.self.Host), byPrimary, a.Message))
 		default:
-			source := map[string]string{replica.AlarmNoPrimary: byBucket, replica.AlarmFailover: byReports}[a.Name]
-			all = append(all, newFault(a.Name, cmp.Or(h.Primary, s.self.Host), cmp.Or(source, byPrimary), a.Message))
+			source := map[alarm.Kind]string{alarm.SQLiteNoPrimary: byBucket, alarm.SQLiteFailoverNotReady: byReports}[a.Name]
+			all = append(all, notify.NewFault(a.Name, cmp.Or(h.Primary, s.self.Host), cmp.Or(source, byPrimary), a.Message))
 		}
 	}
 	if h.Role == replica.RoleStarting && len(all) == 0 && s.inRole > startLimit {
-		all = append(all, hostFault(replica.AlarmNoRole, s.self.Host, s.self.Node, fmt.Sprintf("%s has been starting for %s: see its log", s.self.Host, s.inRole.Round(time.Second))))
+		all = append(all, hostFault(alarm.SQLiteNoRole, s.self.Host, s.self.Node, fmt.Sprintf("%s has been starting for %s: see its log", s.self.Host, s.inRole.Round(time.Second))))
 	}
 	if s.seesStandbys() && !h.Standbys.Alarming {
 		for _, host := range h.Standbys.Sightings {
 			if why := s.trouble(host); why != "" && !s.replaced(host) {
-				all = append(all, hostFault(kindStandbyDown, host.Host, host.Node, host.Host+" cannot take over: "+why))
+				all = append(all, hostFault(alarm.SQLiteStandbyDown, host.Host, host.Node, host.Host+" cannot take over: "+why))
 			}
 		}
 	}
 	for i, f := range all {
 		if s.followsFromDeploy(f) {
-			all[i].Severity, all[i].Planned = notify.Info, plannedDeploy
+			all[i].Severity, all[i].Planned = alarm.Info, plannedDeploy
 			all[i].Action = "None, if this is a deploy or a reboot. It counts as a fault if it takes more than 10 minutes."
 		}
 	}
@@ -113,17 +114,17 @@ func (s situation) faults() (all []notify.Fault) {
 
 // followsFromDeploy reports whether a fault is only about standbys that were stopped cleanly, or that catch up after a handover.
 func (s situation) followsFromDeploy(f notify.Fault) bool {
-	if s.health.Has(replica.AlarmNoPrimary) { // an outage during planned work is an incident
+	if s.health.Has(alarm.SQLiteNoPrimary) { // an outage during planned work is an incident
 		return false
 	}
-	if f.Kind == replica.AlarmStandby && f.Source == s.self.Node {
+	if f.Kind == alarm.SQLiteStandbyStalled && f.Source == s.self.Node {
 		return s.health.Restoring && s.inRole < deployLimit && !s.cutOff()
 	}
-	if f.Kind != replica.AlarmFailover && f.Kind != kindStandbyDown {
+	if f.Kind != alarm.SQLiteFailoverNotReady && f.Kind != alarm.SQLiteStandbyDown {
 		return false
 	}
 	concerned := slices.DeleteFunc(slices.Clone(s.health.Standbys.Sightings), func(host replica.Sighting) bool {
-		return f.Kind == kindStandbyDown && host.Node != f.Source
+		return f.Kind == alarm.SQLiteStandbyDown && host.Node != f.Source
 	})
 	return slices.ContainsFunc(concerned, func(host replica.Sighting) bool {
 		if host.Role == replica.RoleStopped {
@@ -185,7 +186,7 @@ func (s situation) replaced(host replica.Sighting) bool {
 func (s situation) undelivered() (all []notify.Fault) {
 	for _, p := range append([]peer{{Notifier: s.self}}, s.peers...) {
 		for channel, text := range p.Undelivered() {
-			f := newFault(replica.AlarmNotify, p.Host, p.Node, text)
+			f := notify.NewFault(alarm.SQLiteNotifyFailing, p.Host, p.Node, text)
 			f.Key, f.Except = f.Key+"/"+string(channel), channel
 			if p.Live(p.age) && !slices.ContainsFunc(all, func(other notify.Fault) bool { return other.Key == f.Key }) {
 				all = append(all, f)
@@ -202,13 +203,13 @@ func (s situation) silent() (sources []string) {
 	if blind {
 		sources = append(sources, byBucket)
 	}
-	if blind || h.Has(replica.AlarmNoPrimary) || s.inRole < roleGrace {
+	if blind || h.Has(alarm.SQLiteNoPrimary) || s.inRole < roleGrace {
 		sources = append(sources, byPrimary)
 	}
 	if !s.seesStandbys() || h.Standbys.Alarming {
 		sources = append(sources, byReports)
 	}
-	if h.Role != replica.RolePrimary && (blind || s.resuming && h.Has(replica.AlarmStandby)) {
+	if h.Role != replica.RolePrimary && (blind || s.resuming && h.Has(alarm.SQLiteStandbyStalled)) {
 		sources = append(sources, s.self.Node)
 	}
 	for _, p := range s.peers {
@@ -230,11 +231,11 @@ func (s situation) unhealthy() string {
 	if h.Role != replica.RolePrimary {
 		return "only the primary calls it"
 	}
-	planned := s.followsFromDeploy(notify.Fault{Kind: replica.AlarmFailover})
+	planned := s.followsFromDeploy(notify.Fault{Kind: alarm.SQLiteFailoverNotReady})
 	for _, a := range h.Alarms {
-		excused := a.Name == replica.AlarmFailover && planned
-		if a.Name != replica.AlarmWAL && a.Name != replica.AlarmNotify && !excused {
-			return a.Name + ": " + a.Message
+		excused := a.Name == alarm.SQLiteFailoverNotReady && planned
+		if a.Name != alarm.SQLiteWAL && a.Name != alarm.SQLiteNotifyFailing && !excused {
+			return a.String()
 		}
 	}
 	hosts := h.Standbys.Sightings

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
@@ -23,7 +24,7 @@ func notifyingPeer(node, role string, age time.Duration) peer {
 	return p
 }
 
-func raised(name string) func(*situation) {
+func raised(name alarm.Kind) func(*situation) {
 	return func(s *situation) { s.health.Raise(name, errors.New("cause")) }
 }
 
@@ -38,7 +39,7 @@ func withStandby(automatic, fresh bool, lag float64) func(*situation) {
 func stoppedStandby(ago time.Duration) func(*situation) {
 	return func(s *situation) {
 		withStandby(true, false, 0)(s)
-		raised(replica.AlarmFailover)(s)
+		raised(alarm.SQLiteFailoverNotReady)(s)
 		host := &s.health.Standbys.Sightings[0]
 		s.self.Time = time.Now()
 		host.Role, host.Time = replica.RoleStopped, s.self.Time.Add(-ago)
@@ -48,8 +49,8 @@ func stoppedStandby(ago time.Duration) func(*situation) {
 func TestPrimaryThatDiesInABucketOutageIsTold(t *testing.T) {
 	s := settled(replica.RoleStandby)
 	s.noBucket, s.askedOnce, s.peers = 30*time.Second, true, []peer{notifyingPeer("a", replica.RolePrimary, 30*time.Second)}
-	raised(replica.AlarmStandby)(&s)
-	if all := s.faults(); len(all) != 1 || all[0].Kind != replica.AlarmNoPrimary || all[0].Severity != notify.Critical {
+	raised(alarm.SQLiteStandbyStalled)(&s)
+	if all := s.faults(); len(all) != 1 || all[0].Kind != alarm.SQLiteNoPrimary || all[0].Severity != alarm.Critical {
 		t.Errorf("without requests for promises: %+v", all)
 	}
 	s.asked = true
@@ -86,11 +87,11 @@ func TestPingNeedsProof(t *testing.T) {
 }
 
 func TestEveryAlarmIsTold(t *testing.T) {
-	for _, name := range slices.DeleteFunc(slices.Clone(health.AlarmNames), func(name string) bool { return name == replica.AlarmNotify }) {
+	for _, name := range slices.DeleteFunc(slices.Clone(alarm.SQLite.Kinds), func(name alarm.Kind) bool { return name == alarm.SQLiteNotifyFailing }) {
 		s := settled(replica.RolePrimary)
 		raised(name)(&s)
 		o := s.observation()
-		if len(o.Faults) != 1 || o.Faults[0].Kind != name || o.Faults[0].Meaning == "" || (o.Unhealthy == "") != (name == replica.AlarmWAL) {
+		if len(o.Faults) != 1 || o.Faults[0].Kind != name || o.Faults[0].Meaning == "" || (o.Unhealthy == "") != (name == alarm.SQLiteWAL) {
 			t.Errorf("%s: %+v", name, o)
 		}
 	}
@@ -108,7 +109,7 @@ func TestStandbyLeavesAnOutageToThePrimaryForAWhile(t *testing.T) {
 		"the primary was gone before it": {30 * time.Second, time.Hour, false, true},
 	} {
 		s := settled(replica.RoleStandby)
-		raised(replica.AlarmStandby)(&s)
+		raised(alarm.SQLiteStandbyStalled)(&s)
 		s.noBucket, s.asked, s.peers = c.noBucket, c.asked, []peer{notifyingPeer("a", replica.RolePrimary, c.age)}
 		if faults := s.faults(); (len(faults) > 0) != c.told {
 			t.Errorf("%s: %+v", name, faults)
@@ -127,7 +128,7 @@ func TestDeadHostsHaveNoTurnAndEndNoFault(t *testing.T) {
 	if len(cut.observation().Before) != 0 {
 		t.Error("a host without the bucket waits for its turn")
 	}
-	raised(replica.AlarmNoPrimary)(&s)
+	raised(alarm.SQLiteNoPrimary)(&s)
 	if o := s.observation(); len(o.Before) != 0 || !slices.Contains(o.Silent, byPrimary) {
 		t.Errorf("without one: %+v", o)
 	}
@@ -136,7 +137,7 @@ func TestDeadHostsHaveNoTurnAndEndNoFault(t *testing.T) {
 func TestReplacedPodIsNoLostStandby(t *testing.T) {
 	s := settled(replica.RolePrimary)
 	withStandby(false, false, 0)(&s)
-	if faults := s.faults(); len(faults) != 1 || faults[0].Kind != kindStandbyDown {
+	if faults := s.faults(); len(faults) != 1 || faults[0].Kind != alarm.SQLiteStandbyDown {
 		t.Errorf("lost: %+v", faults)
 	}
 	s.peers = []peer{{Notifier: replica.Notifier{Host: "c", Node: "new", Role: replica.RoleStandby, Started: time.Now()}}}
@@ -163,7 +164,7 @@ func TestCrashLoopIsAWarningAndNoFlood(t *testing.T) {
 	first := primaryChange(failover.Promotion{Epoch: 2, Lossless: true, Fenced: true, Crashed: at}, "b")
 	next := primaryChange(failover.Promotion{Epoch: 3, Lossless: true, Fenced: true, Crashed: at.Add(time.Minute)}, "a")
 	lossy := primaryChange(failover.Promotion{Epoch: 4, Fenced: true, Crashed: at.Add(time.Minute)}, "b")
-	if first.Severity != notify.Warning || next.Key != first.Key || lossy.Key == first.Key || lossy.Severity != notify.Critical {
+	if first.Severity != alarm.Warning || next.Key != first.Key || lossy.Key == first.Key || lossy.Severity != alarm.Critical {
 		t.Errorf("told as %+v, %+v and %+v", first, next, lossy)
 	}
 }
@@ -172,15 +173,15 @@ func TestOnlyARecentCleanStopIsPlanned(t *testing.T) {
 	for name, c := range map[string]struct {
 		role string
 		ago  time.Duration
-		want notify.Severity
+		want alarm.Severity
 	}{
-		"a deploy":             {replica.RoleStopped, time.Minute, notify.Info},
-		"one that never ended": {replica.RoleStopped, deployLimit, notify.Warning},
-		"a dead standby":       {replica.RoleStandby, time.Minute, notify.Warning},
+		"a deploy":             {replica.RoleStopped, time.Minute, alarm.Info},
+		"one that never ended": {replica.RoleStopped, deployLimit, alarm.Warning},
+		"a dead standby":       {replica.RoleStandby, time.Minute, alarm.Warning},
 	} {
 		s := settled(replica.RolePrimary)
 		withStandby(true, false, 0)(&s)
-		raised(replica.AlarmFailover)(&s)
+		raised(alarm.SQLiteFailoverNotReady)(&s)
 		s.health.Standbys.Sightings[0].Role, s.health.Standbys.Sightings[0].Time = c.role, s.self.Time.Add(-c.ago)
 		if got := s.faults(); len(got) != 1 || got[0].Severity != c.want {
 			t.Errorf("%s: %+v", name, got)
@@ -190,10 +191,10 @@ func TestOnlyARecentCleanStopIsPlanned(t *testing.T) {
 
 func TestLagAfterAnOutageIsPartOfIt(t *testing.T) {
 	s := settled(replica.RolePrimary)
-	raised(replica.AlarmLag)(&s)
-	for resuming, want := range map[bool]string{true: replica.AlarmBucket, false: replica.AlarmLag} {
+	raised(alarm.SQLiteLag)(&s)
+	for resuming, want := range map[bool]alarm.Kind{true: alarm.SQLiteBucket, false: alarm.SQLiteLag} {
 		s.resuming = resuming
-		if got := s.faults(); len(got) != 1 || got[0].Key != want {
+		if got := s.faults(); len(got) != 1 || got[0].Key != string(want) {
 			t.Errorf("resuming %t: %+v", resuming, got)
 		}
 	}
@@ -202,7 +203,7 @@ func TestLagAfterAnOutageIsPartOfIt(t *testing.T) {
 // The bucket answers a moment before the standby is up to date again.
 func TestStallAfterAnOutageNeitherBeginsNorEnds(t *testing.T) {
 	s := settled(replica.RoleStandby)
-	raised(replica.AlarmStandby)(&s)
+	raised(alarm.SQLiteStandbyStalled)(&s)
 	s.resuming = true
 	if len(s.faults()) != 0 || !slices.Contains(s.silent(), s.self.Node) {
 		t.Errorf("it observes %+v", s.observation())
@@ -211,10 +212,10 @@ func TestStallAfterAnOutageNeitherBeginsNorEnds(t *testing.T) {
 
 // A lag becomes an alarm a few seconds before a silent bucket counts as down.
 func TestLagAtTheStartOfAnOutageIsNotTold(t *testing.T) {
-	for role, alarm := range map[string]string{replica.RoleStandby: replica.AlarmStandby, replica.RolePrimary: replica.AlarmLag} {
+	for role, kind := range map[string]alarm.Kind{replica.RoleStandby: alarm.SQLiteStandbyStalled, replica.RolePrimary: alarm.SQLiteLag} {
 		for noBucket, told := range map[time.Duration]int{time.Second: 1, 7 * time.Second: 0} {
 			s := settled(role)
-			raised(alarm)(&s)
+			raised(kind)(&s)
 			s.maxLag, s.health.Lag, s.noBucket = 5*time.Second, 7, noBucket
 			if faults := s.faults(); len(faults) != told {
 				t.Errorf("a %s that heard the bucket %s ago observes %+v", role, noBucket, faults)
@@ -224,7 +225,7 @@ func TestLagAtTheStartOfAnOutageIsNotTold(t *testing.T) {
 }
 
 func TestAnOpenConsoleIsNoLossOfTheApplicationsCommits(t *testing.T) {
-	for reached, want := range map[uint64]notify.Severity{7: notify.Warning, 6: notify.Critical} {
+	for reached, want := range map[uint64]alarm.Severity{7: alarm.Warning, 6: alarm.Critical} {
 		p := failover.Promotion{Fenced: true, Parent: replica.Position{TXID: reached}, Last: replica.Heartbeat{TXID: 7, OtherWriter: true}}
 		if f := primaryChange(p, "b"); f.Severity != want {
 			t.Errorf("with transaction %d of 7: %+v", reached, f)
@@ -236,10 +237,10 @@ func TestDownloadOfAStandbyIsPlannedForAWhile(t *testing.T) {
 	for _, c := range []struct {
 		restoring bool
 		inRole    time.Duration
-		want      notify.Severity
-	}{{true, time.Minute, notify.Info}, {false, time.Minute, notify.Warning}, {true, time.Hour, notify.Warning}} {
+		want      alarm.Severity
+	}{{true, time.Minute, alarm.Info}, {false, time.Minute, alarm.Warning}, {true, time.Hour, alarm.Warning}} {
 		s := situation{self: replica.Notifier{Host: "b", Node: "b"}, inRole: c.inRole}
-		s.health = health.Health{Role: replica.RoleStandby, Restoring: c.restoring, Alarms: []replica.Alarm{{Name: replica.AlarmStandby}}}
+		s.health = health.Health{Role: replica.RoleStandby, Restoring: c.restoring, Alarms: []replica.Alarm{{Name: alarm.SQLiteStandbyStalled}}}
 		if faults := s.faults(); len(faults) != 1 || faults[0].Severity != c.want {
 			t.Errorf("%+v: %+v", c, faults)
 		}
@@ -248,10 +249,10 @@ func TestDownloadOfAStandbyIsPlannedForAWhile(t *testing.T) {
 
 func TestOutageDuringADownloadIsAnIncident(t *testing.T) {
 	s := situation{self: replica.Notifier{Host: "b", Node: "b"}, inRole: time.Minute}
-	s.health = health.Health{Role: replica.RoleStandby, Restoring: true, Alarms: []replica.Alarm{{Name: replica.AlarmStandby}, {Name: replica.AlarmNoPrimary}}}
+	s.health = health.Health{Role: replica.RoleStandby, Restoring: true, Alarms: []replica.Alarm{{Name: alarm.SQLiteStandbyStalled}, {Name: alarm.SQLiteNoPrimary}}}
 	faults := s.faults()
 	planned := slices.ContainsFunc(faults, func(f notify.Fault) bool { return f.Planned != "" })
-	if len(faults) != 2 || faults[1].Severity != notify.Critical || planned {
+	if len(faults) != 2 || faults[1].Severity != alarm.Critical || planned {
 		t.Errorf("%+v", faults)
 	}
 }
@@ -259,7 +260,7 @@ func TestOutageDuringADownloadIsAnIncident(t *testing.T) {
 func TestOnlyASealProvesThatNothingWasLost(t *testing.T) {
 	for _, sealed := range []bool{false, true} {
 		f := primaryChange(failover.Promotion{Lossless: true, Sealed: sealed, Fenced: true}, "b")
-		if (f.Meaning == "Nothing was lost.") != sealed || f.Severity != notify.Info {
+		if (f.Meaning == "Nothing was lost.") != sealed || f.Severity != alarm.Info {
 			t.Errorf("sealed %t: %+v", sealed, f)
 		}
 	}

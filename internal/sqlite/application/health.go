@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
@@ -141,7 +142,7 @@ func (s State) Amend(h *health.Health) {
 	}
 	h.Alarms = append(h.Alarms, s.Exits.Alarms()...)
 	if s.Silence != nil && !h.Looping {
-		h.Raise(replica.AlarmApplication, s.Silence)
+		h.Raise(alarm.SQLiteApplication, s.Silence)
 	}
 }
 

@@ -4,14 +4,9 @@ package health
 import (
 	"slices"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
-
-var AlarmNames = []string{
-	replica.AlarmBucket, replica.AlarmLag, replica.AlarmUnrestorable, replica.AlarmNoPrimary, replica.AlarmStandby, replica.AlarmNoRole,
-	replica.AlarmUnwritable, replica.AlarmFailover, replica.AlarmExclusive, replica.AlarmWAL, replica.AlarmWriteLock, replica.AlarmNotify,
-	replica.AlarmApplication,
-}
 
 // Health is the body of /health.
 type Health struct {
@@ -42,18 +37,18 @@ type Health struct {
 
 func Starting() Health { return Health{Role: replica.RoleStarting, FailoverReason: "it is starting"} }
 
-func (h *Health) Raise(name string, cause error) {
+func (h *Health) Raise(name alarm.Kind, cause error) {
 	h.Alarms = append(h.Alarms, replica.Alarm{Name: name, Message: cause.Error()})
 }
 
-func (h *Health) Has(name string) bool {
+func (h *Health) Has(name alarm.Kind) bool {
 	return slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == name })
 }
 
 // Healthy is about this host, so a missing standby or a dead receiver does not count.
 func (h *Health) Healthy() bool {
 	return h.Ready && h.WaitingFor == "" && !slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool {
-		return a.Name != replica.AlarmFailover && a.Name != replica.AlarmNotify
+		return a.Name != alarm.SQLiteFailoverNotReady && a.Name != alarm.SQLiteNotifyFailing
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -99,7 +100,7 @@ func (n *Host) ReportWaiting(cause error) {
 	n.ReportHealth(func() health.Health {
 		h := health.Starting()
 		if cause != nil {
-			h.Raise(replica.AlarmNoRole, cause)
+			h.Raise(alarm.SQLiteNoRole, cause)
 			h.FailoverReason = cause.Error()
 		}
 		return h

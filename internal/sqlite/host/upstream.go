@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -83,7 +84,7 @@ func (n *Host) amendStarting(h *health.Health) {
 		return
 	}
 	for _, a := range v.Alarms {
-		if a.Name == replica.AlarmNoPrimary {
+		if a.Name == alarm.SQLiteNoPrimary {
 			h.Alarms, h.Primary = append(h.Alarms, a), v.Owner.Host
 		}
 	}

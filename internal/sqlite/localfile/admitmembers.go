@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -60,7 +61,7 @@ func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog p
 	if !stale || !allowed || errors.Is(err, ErrUndated) {
 		return err
 	}
-	d.Log.Warn("local file is not the newest state", "error", err, "hint", plan.RollbackHint)
+	d.Log.Warn("local file is not the newest state", "error", err, "hint", alarm.SQLiteRollbackHint)
 	if err := d.CarryOut(ctx, plan.Request{Event: plan.Follow, Complete: catalog.Beat.Complete}); err != nil {
 		return err
 	}

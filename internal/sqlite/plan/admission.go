@@ -84,6 +84,3 @@ func Admit(e Evidence) Verdict {
 	}
 	return unproven
 }
-
-// RollbackHint is for a person whose backup was not admitted.
-const RollbackHint = "To go back to a backup, stop every host, put it in place, and run `holdfast sqlite replicate` once with --force and --exec true."

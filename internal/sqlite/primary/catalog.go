@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -210,7 +211,7 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 		h.Ready = h.Ready && own.Ready
 		for _, a := range own.Alarms {
 			a.Message = f.name + ": " + a.Message
-			if a.Name == replica.AlarmLag {
+			if a.Name == alarm.SQLiteLag {
 				lagging = a.Message
 			} else if !h.Has(a.Name) {
 				h.Alarms = append(h.Alarms, a)
@@ -222,9 +223,9 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 		return
 	}
 	if lagging != "" {
-		h.Alarms = append(slices.DeleteFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmLag }), replica.Alarm{Name: replica.AlarmLag, Message: lagging})
-	} else if !h.Has(replica.AlarmLag) {
-		h.Raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cmp.Or(cause, errors.New("no error was reported"))))
+		h.Alarms = append(slices.DeleteFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == alarm.SQLiteLag }), replica.Alarm{Name: alarm.SQLiteLag, Message: lagging})
+	} else if !h.Has(alarm.SQLiteLag) {
+		h.Raise(alarm.SQLiteLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cmp.Or(cause, errors.New("no error was reported"))))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -48,12 +49,12 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 	start := time.Unix(1000, 0)
 	for name, c := range map[string]struct {
 		fault func(*Monitor)
-		alarm string
+		alarm alarm.Kind
 	}{
-		"reads fail":   {func(m *Monitor) { m.confirmed = start }, replica.AlarmBucket},
-		"writes fail":  {func(m *Monitor) { m.announced = start }, replica.AlarmBucket},
-		"silent stall": {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{Salt: 1, Frames: 1}, start.Add(samplePeriod)) }, replica.AlarmLag},
-		"file moved":   {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{}, start.Add(samplePeriod)) }, replica.AlarmLag},
+		"reads fail":   {func(m *Monitor) { m.confirmed = start }, alarm.SQLiteBucket},
+		"writes fail":  {func(m *Monitor) { m.announced = start }, alarm.SQLiteBucket},
+		"silent stall": {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{Salt: 1, Frames: 1}, start.Add(samplePeriod)) }, alarm.SQLiteLag},
+		"file moved":   {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{}, start.Add(samplePeriod)) }, alarm.SQLiteLag},
 	} {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
 			now := start.Add(after)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -90,7 +91,7 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 	p.Log.Info("paused the application, because the lease could not be renewed", "standby", p.describeLink().Standby.Host, "fence_after", p.keeper.InForce())
 	p.service.Suspend(true)
 	defer p.service.Suspend(false)
-	alarmTold := p.Notices.HasTold(replica.AlarmBucket) // while the application still ran
+	alarmTold := p.Notices.HasTold(alarm.SQLiteBucket) // while the application still ran
 	told := false
 	first := pause.Began
 	for pause.Began == first && pause.Lasts() && p.Lease.Err() == nil && ctx.Err() == nil {
@@ -110,7 +111,7 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 		p.Log.Info("resumed the application", "paused_for", i.Length.Round(time.Millisecond))
 		p.current.Load().beatNow.Send()
 	}
-	toldOtherwise := !alarmTold && p.Notices.HasTold(replica.AlarmBucket) // by that alarm's message
+	toldOtherwise := !alarmTold && p.Notices.HasTold(alarm.SQLiteBucket) // by that alarm's message
 	if brief := i.Resumed && i.Length < briefPause; !told && !toldOtherwise && !brief {
 		p.Notices.Interrupted(i)
 	}

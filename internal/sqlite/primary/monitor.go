@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -364,8 +365,8 @@ func (m *Monitor) health() health.Health {
 	m.p.service.State(now).Amend(&h)
 	if h.Writable && !m.p.isMember() && m.p.sender.Stalled() { // without a lease, the application is not paused
 		h.Writable = false
-		h.Alarms = slices.DeleteFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmBucket || a.Name == replica.AlarmWriteLock })
-		h.Raise(replica.AlarmBucket, errors.New("commits wait, because neither the bucket nor the standby answers: bring either back"))
+		h.Alarms = slices.DeleteFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == alarm.SQLiteBucket || a.Name == alarm.SQLiteWriteLock })
+		h.Raise(alarm.SQLiteBucket, errors.New("commits wait, because neither the bucket nor the standby answers: bring either back"))
 	}
 	return h
 }
@@ -389,10 +390,10 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 		if paused && m.state == replica.Running {
 			cause = fmt.Errorf("the application is paused until the bucket renews its lease: %w", cause)
 		}
-		h.Raise(replica.AlarmBucket, cause)
+		h.Raise(alarm.SQLiteBucket, cause)
 	}
 	if m.unwritable != nil {
-		h.Raise(replica.AlarmUnwritable, m.unwritable)
+		h.Raise(alarm.SQLiteUnwritable, m.unwritable)
 	}
 	m.usage.raise(&h, now)
 	if lag > m.p.MaxLag {
@@ -409,12 +410,12 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 		if m.locked {
 			cause = errors.New("Litestream's restart waits for a write transaction to end") //nolint:staticcheck // a name
 		}
-		h.Raise(replica.AlarmLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cause))
+		h.Raise(alarm.SQLiteLag, fmt.Errorf("the commits of the last %s are not in the bucket: %w", lag.Round(time.Second), cause))
 	}
 	if err := cmp.Or(m.corruption, m.schemaErr); err != nil {
-		h.Raise(replica.AlarmUnrestorable, fmt.Errorf("repair the primary's file, or roll back with `holdfast sqlite restore --to-time`: %w", err))
+		h.Raise(alarm.SQLiteUnrestorable, fmt.Errorf("repair the primary's file, or roll back with `holdfast sqlite restore --to-time`: %w", err))
 	} else if m.damage != nil {
-		h.Raise(replica.AlarmUnrestorable, fmt.Errorf("a new snapshot is due: %w", m.damage))
+		h.Raise(alarm.SQLiteUnrestorable, fmt.Errorf("a new snapshot is due: %w", m.damage))
 	}
 	return h
 }

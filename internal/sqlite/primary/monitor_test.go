@@ -13,6 +13,7 @@ import (
 
 	"github.com/superfly/ltx"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -70,7 +71,7 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	eventually(t, "the lease is renewed beyond its length", func() bool { return p.Lease.Terms().Until > first+n.FenceAfter })
 	eventually(t, "a heartbeat reports the unknown lag", func() bool {
 		beat, _ := r.Heartbeat(t.Context(), e)
-		return (&health.Health{Alarms: beat.Alarms}).Has(replica.AlarmLag)
+		return (&health.Health{Alarms: beat.Alarms}).Has(alarm.SQLiteLag)
 	})
 
 	m.checks.Expire()

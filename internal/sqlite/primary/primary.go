@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/application"
 	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
@@ -223,7 +224,7 @@ func (p *Primary) begin(ctx context.Context, t Tenure) error {
 	if err := p.writer.PrepareEpoch(t.Epoch, t.txid); err != nil {
 		return err
 	}
-	p.wasLocked = slices.ContainsFunc(t.previous.Alarms, func(a replica.Alarm) bool { return a.Name == replica.AlarmWriteLock })
+	p.wasLocked = slices.ContainsFunc(t.previous.Alarms, func(a replica.Alarm) bool { return a.Name == alarm.SQLiteWriteLock })
 	m := newMonitor(p, t.Epoch, t.txid, t.previous.Verified)
 	m.probation = t.Probation
 	if m.files != nil {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
@@ -136,7 +137,7 @@ func (m *Monitor) fullHealth() health.Health {
 	}
 	h.FailoverReady, h.FailoverReason = r.Ready, r.Reason
 	if r.Alarm {
-		h.Raise(replica.AlarmFailover, errors.New(r.Reason))
+		h.Raise(alarm.SQLiteFailoverNotReady, errors.New(r.Reason))
 	}
 	if h.Looping {
 		h.FailoverReady, h.FailoverReason = false, replica.LoopReason

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
@@ -85,10 +86,10 @@ func (m *Monitor) requireNoClaim() error {
 // obstacle returns the alarm that keeps commits from being confirmed, if there is one.
 func (m *Monitor) obstacle() error {
 	alarms := m.health().Alarms
-	for _, name := range []string{replica.AlarmUnrestorable, replica.AlarmUnwritable, replica.AlarmBucket, replica.AlarmLag} {
+	for _, name := range []alarm.Kind{alarm.SQLiteUnrestorable, alarm.SQLiteUnwritable, alarm.SQLiteBucket, alarm.SQLiteLag} {
 		for _, a := range alarms {
 			if a.Name == name {
-				return errors.New(a.Name + ": " + a.Message)
+				return errors.New(a.String())
 			}
 		}
 	}
@@ -117,7 +118,7 @@ func (m *Monitor) secure(ctx context.Context) error {
 	if err == nil {
 		err = recheck()
 	}
-	if h := m.health(); err == nil && h.Has(replica.AlarmUnrestorable) {
+	if h := m.health(); err == nil && h.Has(alarm.SQLiteUnrestorable) {
 		return replica.ErrDamaged
 	}
 	return err

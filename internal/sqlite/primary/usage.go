@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 const (
@@ -86,19 +86,19 @@ func (u *usage) observeLocker(pid int, now time.Time) {
 
 func (u *usage) raise(h *health.Health, now time.Time) {
 	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
-		h.Raise(replica.AlarmWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
+		h.Raise(alarm.SQLiteWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
 	}
 	if u.writerBlocks() {
 		holder := "a process"
 		if u.writer.PID > 0 {
 			holder = fmt.Sprint("process ", u.writer.PID)
 		}
-		h.Raise(replica.AlarmWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
+		h.Raise(alarm.SQLiteWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
 	}
 	if u.sealReader != "" {
-		h.Raise(replica.AlarmUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write, and no other program has written since: restart that process", u.sealReader))
+		h.Raise(alarm.SQLiteUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write, and no other program has written since: restart that process", u.sealReader))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
-		h.Raise(replica.AlarmExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))
+		h.Raise(alarm.SQLiteExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))
 	}
 }

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 func TestASlowDiskIsNoLockHolder(t *testing.T) {
@@ -28,7 +28,7 @@ func TestASlowDiskIsNoLockHolder(t *testing.T) {
 		}
 		var h health.Health
 		u.raise(&h, began.Add(c.asked))
-		if h.Has(replica.AlarmWriteLock) != c.want {
+		if h.Has(alarm.SQLiteWriteLock) != c.want {
 			t.Errorf("%s: %v", name, h.Alarms)
 		}
 	}
@@ -43,7 +43,7 @@ func TestABriefWaitHidesNoLockHolder(t *testing.T) {
 		u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, second%7 == 0 && u.writerIsQuiet(), now)
 		var h health.Health
 		u.raise(&h, now)
-		if want := second >= 12; h.Has(replica.AlarmWriteLock) != want {
+		if want := second >= 12; h.Has(alarm.SQLiteWriteLock) != want {
 			t.Fatalf("after %d s: alarms %v", second, h.Alarms)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/superfly/ltx"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
@@ -215,7 +216,7 @@ func (m *Monitor) checkSnapshot(ctx context.Context, f replica.File, read func(l
 // prune deletes expired epochs.
 func (m *Monitor) prune(ctx context.Context) {
 	for pause := time.Minute; wait.Sleep(ctx, min(pause, m.p.Retention)); {
-		if h := m.health(); !h.Ready || h.Has(replica.AlarmUnrestorable) {
+		if h := m.health(); !h.Ready || h.Has(alarm.SQLiteUnrestorable) {
 			continue
 		}
 		deleted, err := m.p.Replica.Prune(ctx, m.Epoch, time.Now().Add(-m.p.Retention))

@@ -3,6 +3,8 @@ package replica
 import (
 	"fmt"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 const (
@@ -44,7 +46,7 @@ func (x Exits) Alarms() []Alarm {
 	if !x.Looping() {
 		return nil
 	}
-	return []Alarm{{AlarmApplication, fmt.Sprintf("the application has exited %d times in a row, last after %.0f s with %s: read its log", x.Count, x.Run, x.Error)}}
+	return []Alarm{{alarm.SQLiteApplication, fmt.Sprintf("the application has exited %d times in a row, last after %.0f s with %s: read its log", x.Count, x.Run, x.Error)}}
 }
 
 // LoopReason says why no failover is ready during a crash loop.

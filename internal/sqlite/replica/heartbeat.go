@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
@@ -30,28 +31,13 @@ const (
 	Stopped  State = "stopped"
 )
 
-// Alarm is a problem that needs an operator. docs/sqlite.md explains each name.
+// Alarm is a problem that needs an operator.
 type Alarm struct {
-	Name    string `json:"name"`
-	Message string `json:"message"`
+	Name    alarm.Kind `json:"name"`
+	Message string     `json:"message"`
 }
 
-// The names of the alarms.
-const (
-	AlarmBucket       = "bucket_unreachable"
-	AlarmLag          = "replica_lag"
-	AlarmUnrestorable = "not_restorable"
-	AlarmNoPrimary    = "no_primary"
-	AlarmStandby      = "standby_stalled"
-	AlarmNoRole       = "no_role"
-	AlarmUnwritable   = "cannot_write"
-	AlarmFailover     = "failover_not_ready"
-	AlarmExclusive    = "exclusive_locking"
-	AlarmWriteLock    = "write_locked"
-	AlarmWAL          = "wal_growing"
-	AlarmApplication  = "application_failing"
-	AlarmNotify       = "notify_failing"
-)
+func (a Alarm) String() string { return string(a.Name) + ": " + a.Message }
 
 // Heartbeat is the primary's report on its epoch.
 type Heartbeat struct {

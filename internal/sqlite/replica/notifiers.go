@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
@@ -111,7 +112,7 @@ func (r *Replica) addNotifiers(ctx context.Context, s *Status) error {
 		s.Notifications = append(s.Notifications, NotifierStatus{n.Host, n.Node, n.Role, n.Status})
 		for _, to := range n.Receivers {
 			if text := n.Undelivered()[to.Channel]; text != "" {
-				s.Alarms = append(s.Alarms, Alarm{AlarmNotify, text + "; fix that, then run `holdfast notify test --sqlite DB` there"})
+				s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteNotifyFailing, text + "; fix that, then run `holdfast notify test --sqlite DB` there"})
 			}
 		}
 	}

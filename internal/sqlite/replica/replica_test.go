@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -45,7 +46,7 @@ func TestFormatVersion1(t *testing.T) {
 	ctx := t.Context()
 	r, h := fixture(t)
 	s := must(r.Status(ctx, false))
-	if s.Epoch != 2 || !s.Restorable || s.State != Stopped || s.Lag != 0 || s.Host != "b" || s.Alarms[0].Name != AlarmNoPrimary {
+	if s.Epoch != 2 || !s.Restorable || s.State != Stopped || s.Lag != 0 || s.Host != "b" || s.Alarms[0].Name != alarm.SQLiteNoPrimary {
 		t.Errorf("%+v", s)
 	}
 	// Writing what was read gives the same bytes, so no field was renamed.

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -91,10 +92,10 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		s.State = beat.State
 	}
 	if alive && beat.State == Running && h.Newest != e {
-		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("%s has claimed epoch %d, which stops this primary", h.Newest.Host, h.Newest.Number)})
+		s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteNoPrimary, fmt.Sprintf("%s has claimed epoch %d, which stops this primary", h.Newest.Host, h.Newest.Number)})
 	}
 	if alive && beat.Unanswered {
-		s.Alarms = append(s.Alarms, Alarm{AlarmNoPrimary, fmt.Sprintf("the application on %s has not answered --health-url yet", e.Host)})
+		s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteNoPrimary, fmt.Sprintf("the application on %s has not answered --health-url yet", e.Host)})
 	}
 	p, err := r.checkRestorable(ctx, e, beat, verify, &s)
 	if err != nil {
@@ -188,7 +189,7 @@ func (r *Replica) statusWithoutEpoch(ctx context.Context) (Status, error) {
 	}
 	message := fmt.Sprintf("hosts have replicated to %s, but its epoch records are gone: the prefix was emptied, and the hosts' files may be the only copies. "+
 		"Keep those files, check the mount or lifecycle rules, and start the last primary with a new URL and --force", r.URL())
-	return Status{Alarms: []Alarm{{AlarmUnrestorable, message}}, Hosts: []Host{}, FailoverReason: "the replica cannot be restored"}, nil
+	return Status{Alarms: []Alarm{{alarm.SQLiteUnrestorable, message}}, Hosts: []Host{}, FailoverReason: "the replica cannot be restored"}, nil
 }
 
 // ExplainEmpty replaces the error about a prefix without epochs, if the bucket has old versions of some.
@@ -225,7 +226,7 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 		s.Unprotected, s.Ungated = beat.Link.Unprotected, beat.Link.Ungated
 	}
 	if r.Alarm {
-		s.Alarms = append(s.Alarms, Alarm{AlarmFailover, r.Reason})
+		s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteFailoverNotReady, r.Reason})
 	}
 }
 
@@ -281,14 +282,14 @@ func (r *Replica) checkRestorable(ctx context.Context, e *Epoch, beat Heartbeat,
 	}
 	switch {
 	case errors.Is(err, ErrDamaged):
-		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, err.Error()})
+		s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteUnrestorable, err.Error()})
 	case err != nil && !errors.Is(err, ErrEmpty):
 		return p, err
 	case pending:
-		s.Alarms = append(s.Alarms, Alarm{AlarmUnrestorable, fmt.Sprintf("the first snapshot of epoch %d is not in the bucket yet", e.Number)})
+		s.Alarms = append(s.Alarms, Alarm{alarm.SQLiteUnrestorable, fmt.Sprintf("the first snapshot of epoch %d is not in the bucket yet", e.Number)})
 	default:
 		s.TXID, s.Unverified = p.TXID, audit.Unread
-		s.Restorable = !slices.ContainsFunc(beat.Alarms, func(a Alarm) bool { return a.Name == AlarmUnrestorable })
+		s.Restorable = !slices.ContainsFunc(beat.Alarms, func(a Alarm) bool { return a.Name == alarm.SQLiteUnrestorable })
 	}
 	return p, nil
 }
@@ -312,5 +313,5 @@ func PrimaryAlarms(e *Epoch, beat Heartbeat) []Alarm {
 			message += fmt.Sprintf(". It had no standby, so a host that replaces it waits for its lease of %s", beat.Lease())
 		}
 	}
-	return append(beat.Exits.Alarms(), Alarm{AlarmNoPrimary, message})
+	return append(beat.Exits.Alarms(), Alarm{alarm.SQLiteNoPrimary, message})
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/alarm"
 )
 
 func TestStatusOfAnEmptiedPrefix(t *testing.T) {
@@ -33,7 +35,7 @@ func TestStatusOfAnEmptiedPrefix(t *testing.T) {
 		}
 		check(t, c.write(r))
 		s, err := r.Status(ctx, false)
-		alarm := err == nil && len(s.Alarms) == 1 && s.Alarms[0].Name == AlarmUnrestorable && strings.Contains(s.Alarms[0].Message, "emptied")
+		alarm := err == nil && len(s.Alarms) == 1 && s.Alarms[0].Name == alarm.SQLiteUnrestorable && strings.Contains(s.Alarms[0].Message, "emptied")
 		if alarm != c.alarm || errors.Is(err, ErrEmpty) == c.alarm || s.Healthy || s.Restorable || s.FailoverReady {
 			t.Errorf("%s: %+v, %v", name, s, err)
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -133,7 +134,7 @@ func (s *Standby) checkHandover(ctx context.Context, h replica.History, end repl
 	if err != nil || beat.Complete {
 		return err
 	}
-	harmless := []string{replica.AlarmWAL, replica.AlarmExclusive, replica.AlarmUnwritable, replica.AlarmApplication} // every commit so far is replicated
+	harmless := []alarm.Kind{alarm.SQLiteWAL, alarm.SQLiteExclusive, alarm.SQLiteUnwritable, alarm.SQLiteApplication} // every commit so far is replicated
 	if alarms := slices.DeleteFunc(replica.PrimaryAlarms(old, beat), func(a replica.Alarm) bool { return slices.Contains(harmless, a.Name) }); len(alarms) > 0 {
 		return errkind.Refuse("a planned handover could lose commits: %s. Fix that, or promote without --planned", alarms[0].Message)
 	}

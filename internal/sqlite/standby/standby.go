@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -226,20 +227,20 @@ func (s *Standby) health() health.Health {
 	h := health.Health{Role: replica.RoleStandby, Epoch: s.position.Epoch, TXID: s.position.TXID, Lag: lag.Seconds(), Ready: s.ready, Primary: primary.Owner.Host}
 	h.WaitingFor, h.Restoring = s.waitingFor(), !s.ready && s.failure == nil
 	if lag > s.MaxLag && s.claimed == 0 {
-		h.Raise(replica.AlarmStandby, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
+		h.Raise(alarm.SQLiteStandbyStalled, fmt.Errorf("not up to date for %s: %w", lag.Round(time.Second), cmp.Or(s.failure, errors.New("still downloading"))))
 	}
 	for _, a := range primary.Alarms {
-		if a.Name == replica.AlarmNoPrimary && !primary.Stopped && s.HearsPrimary() {
-			a = replica.Alarm{Name: replica.AlarmBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", primary.Owner.Host)}
+		if a.Name == alarm.SQLiteNoPrimary && !primary.Stopped && s.HearsPrimary() {
+			a = replica.Alarm{Name: alarm.SQLiteBucket, Message: fmt.Sprintf("the primary on %s runs, but its heartbeats do not reach the bucket", primary.Owner.Host)}
 			h.Relayed = true
 		}
-		if a.Name == replica.AlarmNoPrimary && s.barred != nil {
+		if a.Name == alarm.SQLiteNoPrimary && s.barred != nil {
 			a.Message += "; " + s.barred.Error()
 		}
 		h.Alarms = append(h.Alarms, a)
 	}
-	if lag > s.MaxLag && s.claimed > 0 && !h.Has(replica.AlarmNoPrimary) { // it does not poll during a promotion
-		h.Raise(replica.AlarmNoPrimary, fmt.Errorf("this host has claimed epoch %d and is taking over", s.claimed))
+	if lag > s.MaxLag && s.claimed > 0 && !h.Has(alarm.SQLiteNoPrimary) { // it does not poll during a promotion
+		h.Raise(alarm.SQLiteNoPrimary, fmt.Errorf("this host has claimed epoch %d and is taking over", s.claimed))
 	}
 	link := s.Receiver.State()
 	h.Synchronous, h.Spare = link.Current, link.Spare != "" && s.blocker() == nil

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
@@ -19,7 +20,7 @@ func currentStandby() *Standby {
 }
 
 func TestTakeoverIsNoStall(t *testing.T) {
-	for claimed, want := range map[uint64]string{0: replica.AlarmStandby, 2: replica.AlarmNoPrimary} {
+	for claimed, want := range map[uint64]alarm.Kind{0: alarm.SQLiteStandbyStalled, 2: alarm.SQLiteNoPrimary} {
 		s := currentStandby()
 		s.current = time.Now().Add(-time.Hour)
 		s.markClaimed(claimed)

@@ -14,13 +14,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
-	"github.com/holdfast-db/holdfast/internal/node/instance/maintainer"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
@@ -31,17 +30,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
-
-var (
-	alarmDataDirectory   = alarm.Define("data-directory")
-	alarmLimitsInherited = alarm.Define("limits-inherited")
-)
-
-// AlarmConfigInvalid is raised on a member whose agent or Postgres would not start again.
-var AlarmConfigInvalid = alarm.Define("config-invalid")
-
-// alarmReplayStalled is raised on a standby whose promotion would wait too long for replay.
-var alarmReplayStalled = alarm.Define("replay-stalled")
 
 const (
 	checkInterval = time.Second
@@ -193,7 +181,7 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 	if files.Severity >= dircheck.BreaksCopy {
 		r.files = files.Text
 	}
-	r.files = cmp.Or(r.files, ck.Alarms.Active()[maintainer.AlarmAgentSQL.String()])
+	r.files = cmp.Or(r.files, ck.Alarms.Active()[alarm.AgentSQL])
 	if r.files == "" {
 		r.files = errorText(ck.checkWaldump(ctx))
 	}
@@ -201,10 +189,10 @@ func (ck *Checker) check(ctx context.Context, previous checkResult) (r checkResu
 		r.restart = cluster.RestartNone // it would not come back, and it still acknowledges commits
 	}
 	if ctx.Err() == nil {
-		ck.Alarms.Set(AlarmConfigInvalid, cmp.Or(invalid, nodeFile, edited))
-		ck.Alarms.Set(alarmDataDirectory, cmp.Or(ck.data.Status.Shortage().Text, files.Text, unportable))
-		ck.Alarms.Set(alarmReplayStalled, r.replay)
-		ck.Alarms.Set(alarmLimitsInherited, inherited)
+		ck.Alarms.Set(alarm.ConfigInvalid, cmp.Or(invalid, nodeFile, edited))
+		ck.Alarms.Set(alarm.DataDirectory, cmp.Or(ck.data.Status.Shortage().Text, files.Text, unportable))
+		ck.Alarms.Set(alarm.ReplayStalled, r.replay)
+		ck.Alarms.Set(alarm.LimitsInherited, inherited)
 		ck.checkReplacedPages()
 	}
 	return r

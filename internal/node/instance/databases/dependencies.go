@@ -9,19 +9,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
-
-// AlarmExtensionMissing is raised while Dependencies.Lacking is not empty.
-var AlarmExtensionMissing = alarm.Define("extension-missing")
-
-// AlarmLocaleMissing is raised while Dependencies.NoLocale is not empty.
-var AlarmLocaleMissing = alarm.Define("locale-missing")
 
 // Dependencies is what the databases need from their host.
 type Dependencies struct {

@@ -6,14 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// AlarmStartFailed carries Postgres's own error while it cannot start or replay WAL.
-var AlarmStartFailed = alarm.Define("start-failed")
 
 // StartFailures remembers why Postgres does not stay up.
 type StartFailures struct {
@@ -35,7 +32,7 @@ func (sf *StartFailures) record(why string) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
 	sf.text, sf.count, sf.at = "Postgres cannot start: "+why, sf.count+1, time.Now()
-	sf.Alarms.Set(AlarmStartFailed, sf.text)
+	sf.Alarms.Set(alarm.StartFailed, sf.text)
 }
 
 // recordError records an error that prevented a launch, unless the start was cancelled.
@@ -50,7 +47,7 @@ func (sf *StartFailures) Clear() {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
 	sf.text, sf.count = "", 0
-	sf.Alarms.Set(AlarmStartFailed, "")
+	sf.Alarms.Set(alarm.StartFailed, "")
 }
 
 // Last returns why Postgres last failed to start, or "".

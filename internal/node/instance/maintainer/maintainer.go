@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catalog"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
@@ -25,9 +25,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// AlarmAgentSQL means that Postgres refuses the agent's logins or statements.
-var AlarmAgentSQL = alarm.Define("agent-sql")
 
 const (
 	maintainInterval = time.Second
@@ -111,7 +108,7 @@ func (mt *Maintainer) report(err error) {
 			text += ". If its roles were locked or dropped, run `holdfast restart` on the primary"
 		}
 	}
-	mt.Alarms.Set(AlarmAgentSQL, text)
+	mt.Alarms.Set(alarm.AgentSQL, text)
 }
 
 // factsSQL also lists fallback databases. Their names are ASCII, to be valid in every encoding.

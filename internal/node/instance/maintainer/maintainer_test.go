@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 )
@@ -22,7 +22,7 @@ func TestAlarmNeedsLastingRefusals(t *testing.T) {
 			mt.report(err)
 			time.Sleep(d)
 			mt.report(err)
-			return board.Active()[AlarmAgentSQL.String()]
+			return board.Active()[alarm.AgentSQL]
 		}
 		if text := alarmAfter(&pgconn.PgError{Code: session.CannotConnectNow}, time.Minute); text != "" {
 			t.Errorf("a server that is starting raises %q", text)

@@ -6,21 +6,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/wraparound"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
-)
-
-var (
-	alarmWraparound = alarm.Define("wraparound")
-	// AlarmReadOnly is raised on a member whose configuration makes transactions read-only.
-	AlarmReadOnly = alarm.Define("read-only")
-	// AlarmLoginsFail is raised on a member whose configuration makes every client's login fail.
-	AlarmLoginsFail = alarm.Define("logins-fail")
-	// AlarmPreloadFails is raised on a member where the logins of a database or role fail.
-	AlarmPreloadFails = alarm.Define("preload-fails")
 )
 
 const writabilityInterval = 15 * time.Second
@@ -61,7 +51,7 @@ func (w *writability) check(ctx context.Context, conn *pgx.Conn, primary bool, l
 			return err
 		}
 	}
-	w.board.Set(alarmWraparound, text)
+	w.board.Set(alarm.Wraparound, text)
 	w.checkedAt, w.loadedAt, w.primary, w.alarmed = time.Now(), loadedAt, primary, text != ""
 	return nil
 }
@@ -80,8 +70,8 @@ func (w *writability) checkSettings(ctx context.Context, conn *pgx.Conn, primary
 	if preloads {
 		noLogins = tryPreloads(ctx, conn)
 	}
-	w.board.Set(AlarmReadOnly, readOnly)
-	w.board.Set(AlarmLoginsFail, noLogins)
+	w.board.Set(alarm.ReadOnly, readOnly)
+	w.board.Set(alarm.LoginsFail, noLogins)
 	w.noLogins, w.preloads = noLogins != "", preloads
 	return nil
 }

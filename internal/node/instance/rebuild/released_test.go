@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
@@ -20,8 +20,6 @@ import (
 
 // maxEmptiedPages bounds the pages that are kept, over all repairs.
 const maxEmptiedPages = 4096
-
-var alarmPagesReplaced = alarm.Define("pages-replaced")
 
 func (rb *Rebuilder) replacedPagesDir() string {
 	return filepath.Join(rb.StateDir, "replaced-pages")
@@ -40,7 +38,7 @@ func (rb *Rebuilder) CheckReplacedPages() {
 	} else {
 		rb.noReplacedPagesAt = kept + 1
 	}
-	rb.Alarms.Set(alarmPagesReplaced, text)
+	rb.Alarms.Set(alarm.PagesReplaced, text)
 }
 
 // changedAfter reports whether the page's LSN is beyond lsn. A standby's backup may have zeros for such a

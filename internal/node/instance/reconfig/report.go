@@ -15,7 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/access"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -183,8 +183,6 @@ func (sr *Manager) report(ctx context.Context) SettingsReport {
 	return r
 }
 
-var alarmServerReplaced = alarm.Define("server-replaced")
-
 // checkProgram reports whether another file has taken the place of the program that s runs, and
 // sets the alarm. s may be nil. A program that is missing has another alarm.
 func (sr *Manager) checkProgram(s *postmaster.Server) (replaced bool) {
@@ -196,7 +194,7 @@ func (sr *Manager) checkProgram(s *postmaster.Server) (replaced bool) {
 			text = program + " was replaced under the running server, whose new sessions may load libraries of another release: run `holdfast restart --rolling`"
 		}
 	}
-	sr.Alarms.Set(alarmServerReplaced, text)
+	sr.Alarms.Set(alarm.ServerReplaced, text)
 	return text != ""
 }
 

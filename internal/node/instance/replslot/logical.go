@@ -9,19 +9,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
-)
-
-var (
-	alarmSlotMissing  = alarm.Define("slot-missing")
-	alarmSlotStale    = alarm.Define("slot-stale")
-	alarmSlotUnsynced = alarm.Define("slot-unsynced")
 )
 
 // slotSyncPatience covers Postgres's longest pause between synchronizations, 30 s, several times.
@@ -85,9 +79,9 @@ func (ls *logicalSlots) report(lost, stale, unsynced []string) {
 		}
 		ls.Alarms.Set(kind, text)
 	}
-	set(alarmSlotMissing, lost, "logical slots were lost in a change of the primary or a rollback", "recreate them and resynchronize their consumers")
-	set(alarmSlotStale, stale, "logical slots on this former primary retain WAL and hold back catalog vacuum", "drop them here with pg_drop_replication_slot")
-	set(alarmSlotUnsynced, unsynced, "a failover to this standby would lose logical slots", "they need a running consumer, and wal_level = logical and hot_standby_feedback = on here")
+	set(alarm.SlotMissing, lost, "logical slots were lost in a change of the primary or a rollback", "recreate them and resynchronize their consumers")
+	set(alarm.SlotStale, stale, "logical slots on this former primary retain WAL and hold back catalog vacuum", "drop them here with pg_drop_replication_slot")
+	set(alarm.SlotUnsynced, unsynced, "a failover to this standby would lose logical slots", "they need a running consumer, and wal_level = logical and hot_standby_feedback = on here")
 }
 
 // configure makes consumers of failover slots wait for the synchronous standbys, so that none

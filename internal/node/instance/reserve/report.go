@@ -15,14 +15,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
-
-var alarmReserve = alarm.Define("disk-reserve")
 
 const (
 	reportInterval = 10 * time.Second
@@ -49,15 +47,15 @@ func (r *reporter) round(ctx context.Context, s state) time.Duration {
 		r.before, r.beforeAt = r.relationSizes(), time.Now()
 	}
 	if !s.refuses() {
-		r.Alarms.Set(alarmReserve, "")
+		r.Alarms.Set(alarm.DiskReserve, "")
 		return time.Hour
 	}
 	if _, primary := r.server(); !primary {
-		r.Alarms.Set(alarmReserve, "")
+		r.Alarms.Set(alarm.DiskReserve, "")
 		return idleInterval
 	}
 	began := time.Now()
-	r.Alarms.Set(alarmReserve, r.describe(ctx, s))
+	r.Alarms.Set(alarm.DiskReserve, r.describe(ctx, s))
 	return max(reportInterval, 20*time.Since(began))
 }
 

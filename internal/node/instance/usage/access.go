@@ -45,7 +45,7 @@ type access struct {
 
 func (a access) blocked() bool { return !a.Open && a.Full+a.Unwritable != "" }
 
-// refusal returns the texts of alarmNoConnections and alarmUnwritable. An open database without
+// refusal returns the texts of alarm.ConnectionsFull and alarm.DatabasesReadOnly. An open database without
 // tables does not make up for a blocked one that has some.
 func refusal(all []access, hasTables func(access) bool) (full, unwritable string) {
 	blocked := slices.DeleteFunc(slices.Clone(all), func(a access) bool { return !a.blocked() })

@@ -10,19 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/alarm"
 	"github.com/holdfast-db/holdfast/internal/postgres"
-)
-
-var (
-	alarmConnections = alarm.Define("connections")
-	alarmTransaction = alarm.Define("long-transaction")
-	alarmVacuum      = alarm.Define("vacuum-behind")
-	// alarmNoConnections is raised while only superusers can log in, or no application can that may write.
-	alarmNoConnections = alarm.Define("connections-full")
-	// alarmUnwritable is raised on a primary where every application database is read-only or closed.
-	alarmUnwritable = alarm.Define("databases-read-only")
 )
 
 const (
@@ -91,7 +81,7 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err er
 	if err := conn.QueryRow(ctx, activitySQL).Scan(&sessions, &limit, &used, &ownLimit, &whose, &setting, &ages, &oldest, &names, &changes); err != nil {
 		return err
 	}
-	w.Alarms.Set(alarmTransaction, describeTransactions(ages, oldest, longTransaction(setting)))
+	w.Alarms.Set(alarm.LongTransaction, describeTransactions(ages, oldest, longTransaction(setting)))
 	if primary {
 		if full, unwritable, err = w.checkAccess(ctx, conn); err != nil {
 			return err
@@ -115,17 +105,17 @@ func (w *Watch) Check(ctx context.Context, conn *pgx.Conn, primary bool) (err er
 		full += busiest
 	}
 	w.refusing = full+unwritable != ""
-	w.Alarms.Set(alarmConnections, text)
-	w.Alarms.Set(alarmNoConnections, full)
-	w.Alarms.Set(alarmUnwritable, unwritable)
+	w.Alarms.Set(alarm.Connections, text)
+	w.Alarms.Set(alarm.ConnectionsFull, full)
+	w.Alarms.Set(alarm.DatabasesReadOnly, unwritable)
 	if !primary { // a standby keeps no statistics on dead rows
 		names = nil
 	}
-	w.Alarms.Set(alarmVacuum, w.checkVacuum(ctx, conn, names, changes))
+	w.Alarms.Set(alarm.VacuumBehind, w.checkVacuum(ctx, conn, names, changes))
 	return nil
 }
 
-// describeTransactions returns the text of alarmTransaction. ages are in seconds, and a limit of 0 is off.
+// describeTransactions returns the text of alarm.LongTransaction. ages are in seconds, and a limit of 0 is off.
 func describeTransactions(ages []float64, oldest string, limit time.Duration) string {
 	switch n := len(slices.DeleteFunc(ages, func(age float64) bool { return age < limit.Seconds() })); {
 	case limit == 0 || n == 0:
@@ -139,9 +129,9 @@ func describeTransactions(ages []float64, oldest string, limit time.Duration) st
 // Stopped ends the alarms whose sessions have ended with the server.
 func (w *Watch) Stopped() {
 	w.crowded, w.ownLimitNear = false, false
-	w.Alarms.Set(alarmConnections, "")
-	w.Alarms.Set(alarmNoConnections, "")
-	w.Alarms.Set(alarmTransaction, "")
+	w.Alarms.Set(alarm.Connections, "")
+	w.Alarms.Set(alarm.ConnectionsFull, "")
+	w.Alarms.Set(alarm.LongTransaction, "")
 }
 
 // isCrowded begins at 90 % and ends below 80 %.
