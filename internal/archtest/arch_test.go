@@ -59,14 +59,16 @@ func standard(path string) bool { return !strings.Contains(strings.SplitN(path, 
 
 // onlyStandard import the standard library and what is named beside them.
 var onlyStandard = map[string][]string{
-	"internal/cluster/change": {"internal/cluster"},
-	"internal/cluster":        {"internal/alarm"},
-	"internal/alarm":          nil,
-	"internal/lab/disk":       nil, // the pure model; its subpackages are adapters
-	"internal/lab/history":    nil,
-	"internal/lab/result":     {"internal/sys/atomicfile", "internal/measure/stats", "internal/text/jsonsize"},
-	"internal/measure/stats":  nil,
-	"internal/lab/check":      {"internal/lab/history"},
+	"internal/proxy/protocol":     {"internal/cluster"},
+	"internal/cluster/pgsettings": {"internal/cluster"},
+	"internal/cluster/change":     {"internal/cluster"},
+	"internal/cluster":            {"internal/alarm"},
+	"internal/alarm":              nil,
+	"internal/lab/disk":           nil, // the pure model; its subpackages are adapters
+	"internal/lab/history":        nil,
+	"internal/lab/result":         {"internal/sys/atomicfile", "internal/measure/stats", "internal/text/jsonsize"},
+	"internal/measure/stats":      nil,
+	"internal/lab/check":          {"internal/lab/history"},
 }
 
 // forbidden names what a subtree must never import from outside itself.
@@ -77,6 +79,7 @@ var forbidden = map[string][]string{
 	"internal/archive":          {"internal/node", "internal/provision", "internal/lab", "internal/cli"},
 	"internal/proxy":            {"internal/provision", "internal/lab", "internal/cli", "internal/archive"},
 	"internal/config":           {"internal/lab", "internal/cli"},
+	"internal/node/api":         {"internal/node", "internal/config", "internal/provision", "internal/sqlite", "internal/lab", "internal/cli"},
 	"internal/node/instance":    {"internal/node/quorum", "internal/lab", "internal/cli"},
 	"internal/node/quorum":      {"internal/cluster", "internal/node", "internal/lab", "internal/cli"},
 	"internal/measure/diagnose": {"internal/lab", "internal/cli", "internal/cluster", "internal/node", "internal/provision", "internal/archive"},
@@ -110,13 +113,13 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// TestProxyKnowsOnlyTheAPI: the proxy runs on the application's host, apart from any agent.
-func TestProxyKnowsOnlyTheAPI(t *testing.T) {
+// TestProxySharesOnlyItsProtocol: the proxy runs on the application's host, apart from any agent.
+func TestProxySharesOnlyItsProtocol(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, i := range p.Imports {
-			if within(p.ImportPath, "internal/proxy") && within(i, "internal/node") && !within(i, "internal/node/api") ||
-				within(p.ImportPath, "internal/node") && within(i, "internal/proxy") {
-				t.Errorf("%s imports %s: the proxy and the agent share only internal/node/api", p.ImportPath, i)
+			if within(p.ImportPath, "internal/proxy") && within(i, "internal/node") ||
+				within(p.ImportPath, "internal/node") && within(i, "internal/proxy") && !within(i, "internal/proxy/protocol") {
+				t.Errorf("%s imports %s: the proxy and the agent share only internal/proxy/protocol", p.ImportPath, i)
 			}
 		}
 	}

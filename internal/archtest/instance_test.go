@@ -22,7 +22,7 @@ var instanceParts = []string{
 }
 
 // instanceLibraries import no part.
-var instanceLibraries = []string{"proc", "hba", "gateway", "dircheck", "disklayout", "catalog", "logical", "usage", "wraparound", "pgupgrade", "linkset", "restored"}
+var instanceLibraries = []string{"proc", "gateway", "dircheck", "disklayout", "catalog", "logical", "usage", "wraparound", "pgupgrade", "linkset", "restored"}
 
 // mayStage lists who may import staging, which deletes data directories.
 var mayStage = []string{"rebuild", "conversion", "startcheck"}

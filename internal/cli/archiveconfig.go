@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
@@ -83,7 +84,7 @@ func (f *archiveFlags) openCurrent(ctx context.Context, wanted restore.Options) 
 
 // tell sends a request to the archive's cluster, if this host is a member. The cluster may be
 // down, so a failure is no error.
-func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op backup.Op) {
+func (f *archiveFlags) tell(ctx context.Context, a *archive.Archive, op api.BackupOp) {
 	if c, err := f.configured(); err == nil && isArchiveOf(c, a.Cluster) {
 		if err := tellPrimary(ctx, c, op); err != nil && op == backup.OpFlush {
 			fmt.Fprintln(f.env.Stderr, "Warning: the primary did not confirm that the archive is up to date. Check the last commit time below, and `holdfast status`.")

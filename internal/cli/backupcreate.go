@@ -113,7 +113,7 @@ func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
 }
 
 // tellPrimary sends a request through c's agent.
-func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
+func tellPrimary(ctx context.Context, c *config.Node, op api.BackupOp) error {
 	within := 3 * time.Second
 	if op == backup.OpFlush {
 		within += backup.FirstUploadWait
@@ -128,7 +128,7 @@ func tellPrimary(ctx context.Context, c *config.Node, op backup.Op) error {
 }
 
 // archiveSummary returns the lines of `status` about the archive.
-func archiveSummary(a backup.Status, now time.Time) string {
+func archiveSummary(a api.ArchiveStatus, now time.Time) string {
 	if a.URL == "" {
 		if a.Command {
 			return "Archive: through archive_command\n"
@@ -152,7 +152,7 @@ func archiveSummary(a backup.Status, now time.Time) string {
 		text += "; last copied " + ago(a.LastCopy)
 	}
 	switch {
-	case a.Unrestorable == backup.NotListed, a.Backups == 0 && a.LagSeconds == nil:
+	case a.Unrestorable == api.BackupsNotListed, a.Backups == 0 && a.LagSeconds == nil:
 		text += "\nBackups: not listed yet"
 	case a.Backups == 0:
 		text += "\nBackups: none known yet"

@@ -75,13 +75,13 @@ func rollbackError(err error) error {
 		return err
 	}
 	switch backup.KindOf(err) {
-	case backup.FailureDamage:
+	case api.FailureDamage:
 		return withCode(exitBroken, err)
-	case backup.FailureInvalid:
+	case api.FailureInvalid:
 		return withCode(exitUsage, err)
-	case backup.FailureNoSpace:
+	case api.FailureNoSpace:
 		return withCode(exitRefused, err)
-	case backup.FailureOutage:
+	case api.FailureOutage:
 	}
 	return adminError(err)
 }
@@ -194,7 +194,7 @@ func (b rollbackCmd) prepare(ctx context.Context, name string) (q api.RollbackRe
 	case ctx.Err() != nil:
 		fmt.Fprintln(b.env.Stderr, "Nothing has changed, and the members go on restoring. Run the command again to continue. "+copyStays)
 		return q, plan, ctx.Err()
-	case !slices.Contains([]backup.FailureKind{"", backup.FailureOutage}, backup.KindOf(err)): // another attempt would fail too
+	case !slices.Contains([]api.FailureKind{"", api.FailureOutage}, backup.KindOf(err)): // another attempt would fail too
 		_, _ = b.Ask(ctx, api.RollbackRequest{Op: api.RollbackDiscard}) // otherwise they expire
 		return q, plan, err
 	case err != nil:

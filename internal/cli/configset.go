@@ -13,10 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
-	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
 
 func newConfigSetCmd(env Env) *cobra.Command {
@@ -201,7 +200,7 @@ func memberSettingsNotes(members []api.MemberReply) string {
 // settingsNotes groups members with the same pending or overridden settings.
 type settingsNotes struct{ rows memberRows }
 
-func (n *settingsNotes) add(member string, s reconfig.SettingsStatus) {
+func (n *settingsNotes) add(member string, s api.SettingsStatus) {
 	if pending := s.Pending(); len(pending) > 0 {
 		n.rows.add(member, "pending restart for "+strings.Join(pending, ", "), "run `holdfast restart --rolling`")
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 	"github.com/holdfast-db/holdfast/internal/proxy"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 var errNoProxy = errors.New("no proxy is running: start `holdfast proxy`, or name its address with --proxy HOST:PORT")
@@ -40,7 +41,7 @@ func (c proxyChoice) find(ctx context.Context, env Env, f *finder) (*dsn.Proxy, 
 	} else {
 		err = f.call(ctx, env, http.MethodGet, "/status", nil, &s)
 	}
-	s.Proxies = slices.DeleteFunc(s.Proxies, func(p api.Proxy) bool { return !p.Connected })
+	s.Proxies = slices.DeleteFunc(s.Proxies, func(p protocol.Proxy) bool { return !p.Connected })
 	if c.address != "" && c.address != anyProxy {
 		if c.direct && describePort(c.address, s.Proxies).Pooled {
 			return nil, fmt.Errorf("--direct: %s is a pooled port; name the address of --direct-listen, or none", c.address)
@@ -53,34 +54,34 @@ func (c proxyChoice) find(ctx context.Context, env Env, f *finder) (*dsn.Proxy, 
 	if len(s.Proxies) == 0 {
 		return nil, infraError(errNoProxy)
 	}
-	return c.portOf(s.Proxies[max(0, slices.IndexFunc(s.Proxies, func(p api.Proxy) bool { return p.Host == host }))], s.Proxies)
+	return c.portOf(s.Proxies[max(0, slices.IndexFunc(s.Proxies, func(p protocol.Proxy) bool { return p.Host == host }))], s.Proxies)
 }
 
 // proxiesOf returns the proxies that run on this host with a file's credential, because their flags
 // override the file. Without any, it describes the one that the file alone would start.
-func (c proxyChoice) proxiesOf(ctx context.Context, env Env, file *config.Proxy, host string) []api.Proxy {
-	var running []api.Proxy
+func (c proxyChoice) proxiesOf(ctx context.Context, env Env, file *config.Proxy, host string) []protocol.Proxy {
+	var running []protocol.Proxy
 	if readCredential(file) == nil {
 		if conf, err := pki.ProxyClientTLS([]byte(file.CA)); err == nil {
-			running = slices.DeleteFunc(proxy.Running(ctx, file, conf), func(p api.Proxy) bool { return !p.Connected })
+			running = slices.DeleteFunc(proxy.Running(ctx, file, conf), func(p protocol.Proxy) bool { return !p.Connected })
 		}
 	}
-	if local := slices.DeleteFunc(slices.Clone(running), func(p api.Proxy) bool { return p.Host != host }); len(local) > 0 {
-		if i := slices.IndexFunc(local, func(p api.Proxy) bool { return p.Listen == file.Listen }); i > 0 {
+	if local := slices.DeleteFunc(slices.Clone(running), func(p protocol.Proxy) bool { return p.Host != host }); len(local) > 0 {
+		if i := slices.IndexFunc(local, func(p protocol.Proxy) bool { return p.Listen == file.Listen }); i > 0 {
 			local[0], local[i] = local[i], local[0]
 		}
 		return local
 	}
 	fmt.Fprintln(env.Stderr, "Warning: the agents list no proxy with this file on this host, so the strings follow the file and not the proxy's flags.")
-	p := api.Proxy{Connected: true, ProxyReport: api.ProxyReport{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
+	p := protocol.Proxy{Connected: true, Report: protocol.Report{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
 	if file.Pool || c.pool {
-		p.Pooler = &api.Pooler{} // it may be of an earlier release
+		p.Pooler = &protocol.Pooler{} // it may be of an earlier release
 	}
-	return []api.Proxy{p}
+	return []protocol.Proxy{p}
 }
 
 // at describes the given address by the running proxies that use its port.
-func (c proxyChoice) at(running []api.Proxy) (*dsn.Proxy, error) {
+func (c proxyChoice) at(running []protocol.Proxy) (*dsn.Proxy, error) {
 	host, port, err := net.SplitHostPort(c.address)
 	if n, _ := strconv.Atoi(port); err != nil || host == "" || n < 1 || n > 65535 {
 		return nil, fmt.Errorf("--proxy %s: use host:port, such as 127.0.0.1:6432", c.address)
@@ -91,7 +92,7 @@ func (c proxyChoice) at(running []api.Proxy) (*dsn.Proxy, error) {
 	return p, nil
 }
 
-func (c proxyChoice) portOf(p api.Proxy, running []api.Proxy) (*dsn.Proxy, error) {
+func (c proxyChoice) portOf(p protocol.Proxy, running []protocol.Proxy) (*dsn.Proxy, error) {
 	address, flag := p.Listen, ""
 	if c.read {
 		address, flag = p.ReadListen, "--read-listen"
@@ -109,7 +110,7 @@ func (c proxyChoice) portOf(p api.Proxy, running []api.Proxy) (*dsn.Proxy, error
 }
 
 // describePort gives settings that suit every proxy whose main port has the same number.
-func describePort(address string, running []api.Proxy) *dsn.Proxy {
+func describePort(address string, running []protocol.Proxy) *dsn.Proxy {
 	_, port, _ := net.SplitHostPort(address)
 	out := &dsn.Proxy{Address: address}
 	for _, p := range running {

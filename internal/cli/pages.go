@@ -52,7 +52,7 @@ func (c *pagesClient) send(ctx context.Context, req pagecheck.Request) (out page
 
 // print shows the members' results. It fails with exitBroken if any is damaged.
 func (c *pagesClient) print(s api.Status, asJSON bool) error {
-	byNode := map[string]*pagecheck.Status{}
+	byNode := map[string]*api.PageStatus{}
 	for _, m := range dataMembers(s) {
 		byNode[m.Node] = m.Pages
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -23,7 +22,7 @@ func dataMembers(s api.Status) []api.Member {
 func isDamaged(m api.Member) bool { return m.Pages != nil && m.Pages.Damaged() }
 
 func isDisputed(m api.Member) bool {
-	return m.Pages != nil && slices.ContainsFunc(m.Pages.Damage, func(f pagecheck.Finding) bool { return f.Problem == pagecheck.Disputed })
+	return m.Pages != nil && slices.ContainsFunc(m.Pages.Damage, func(f api.PageFinding) bool { return f.Problem == api.PageDisputed })
 }
 
 func ago(now, then time.Time) string {

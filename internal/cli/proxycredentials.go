@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func (f *finder) client(env Env) (admin.Client, error) {
@@ -141,8 +142,8 @@ func newProxyListCmd(env Env) *cobra.Command {
 				enc.SetIndent("", "  ")
 				return enc.Encode(struct {
 					Credentials []api.ProxyCredential `json:"credentials"`
-					Proxies     []api.Proxy           `json:"proxies"`
-				}{append([]api.ProxyCredential{}, r.Credentials...), append([]api.Proxy{}, s.Proxies...)})
+					Proxies     []protocol.Proxy      `json:"proxies"`
+				}{append([]api.ProxyCredential{}, r.Credentials...), append([]protocol.Proxy{}, s.Proxies...)})
 			}
 			rows := [][]string{{"CREDENTIAL", "POOLED ROLES"}}
 			for _, c := range r.Credentials {
@@ -203,7 +204,7 @@ func proxyTable(s api.Status, now time.Time) string {
 	for _, p := range s.Proxies {
 		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
 		if p.Pooler != nil {
-			if pool = p.Pooler.Version; pool != api.BuiltInPooler {
+			if pool = p.Pooler.Version; pool != protocol.BuiltInPooler {
 				pool = "PgBouncer " + pool
 			}
 			if !p.Pooler.Isolated {

@@ -17,7 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/depcheck"
 	"github.com/holdfast-db/holdfast/internal/node/images"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
@@ -99,7 +98,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
-		Restored:       func() *restored.Copy { return a.rollback.Restored() },
+		Restored:       func() *api.RestoredCopy { return a.rollback.Restored() },
 		PostgresUpdate: a.host.updates.Waiting,
 	})
 	a.reload.notify = a.status.Notifications

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/aptguard"
 	"github.com/holdfast-db/holdfast/internal/node/certwatch"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
@@ -68,7 +69,7 @@ func newDiskMonitor(p *process.Process, inst *instance.Instance) *diskusage.Moni
 		Cloning: func() bool { return inst != nil && inst.Copying() != nil }}
 	if !p.Member.Witness {
 		m.DataDir = p.Config.Postgres.Data
-		m.MeasureSavedWAL = func() (d diskusage.Directory) {
+		m.MeasureSavedWAL = func() (d api.Directory) {
 			d.Path, d.Bytes = inst.SavedWAL()
 			return d
 		}

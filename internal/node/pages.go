@@ -135,8 +135,8 @@ func (p *pageLink) damaged(node cluster.NodeID) bool {
 	return p.obs.LastHeartbeat(node).Pages.Damage != ""
 }
 
-func (p *pageLink) doubts(ctx context.Context) map[cluster.NodeID]pagecheck.Period {
-	periods := map[cluster.NodeID]pagecheck.Period{}
+func (p *pageLink) doubts(ctx context.Context) map[cluster.NodeID]api.DamagePeriod {
+	periods := map[cluster.NodeID]api.DamagePeriod{}
 	_, answers, _ := p.askAll(ctx)
 	for _, l := range answers {
 		if l != nil && l.Pages != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
 	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // maxProxyCredentials keeps the cluster state small. Any number of proxies can share one.
@@ -63,14 +64,14 @@ func (l *proxyLink) State() cluster.ClusterState {
 func (l *proxyLink) withPlatformToken(s cluster.ClusterState) cluster.ClusterState {
 	if p, ok := l.Platform().(orchestrator.WithProxies); ok {
 		if token := p.ProxyToken(); token != "" {
-			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: api.HashProxyToken(token)})
+			s.Proxies = append(slices.Clip(s.Proxies), cluster.ProxyCredential{Name: "chart", TokenHash: protocol.HashToken(token)})
 		}
 	}
 	return s
 }
 
 func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
-	ctx, cancel := context.WithTimeout(ctx, min(l.store.Timeout, api.ProxyTimeout/3))
+	ctx, cancel := context.WithTimeout(ctx, min(l.store.Timeout, protocol.Timeout/3))
 	defer cancel()
 	v, err := l.store.ReadValue(ctx)
 	if err != nil {
@@ -80,9 +81,9 @@ func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 	return l.withPlatformToken(c.State), err
 }
 
-func (l *proxyLink) Logins(ctx context.Context) (*api.ProxyLogins, error) {
+func (l *proxyLink) Logins(ctx context.Context) (*protocol.Logins, error) {
 	roles, err := l.inst.PoolerRoles(ctx)
-	out := &api.ProxyLogins{Verifiers: map[string]string{}, NoLogin: map[string]string{}, Excluded: map[string]string{}}
+	out := &protocol.Logins{Verifiers: map[string]string{}, NoLogin: map[string]string{}, Excluded: map[string]string{}}
 	for _, r := range roles {
 		switch {
 		case r.Excluded != "":
@@ -114,9 +115,9 @@ func (l *proxyLink) Transactions(ctx context.Context) []string {
 	return addresses
 }
 
-func (l *proxyLink) Update() api.ProxyUpdate {
+func (l *proxyLink) Update() protocol.Update {
 	v := l.obs.Latest()
-	u := api.ProxyUpdate{Members: l.Roster.Current(), Resolved: map[string]string{}}
+	u := protocol.Update{Members: l.Roster.Current(), Resolved: map[string]string{}}
 	for _, h := range u.Members.Hosts {
 		for _, address := range []string{h.Address, h.Postgres} {
 			if to := l.Platform().Resolve(address); to != address {
@@ -127,7 +128,7 @@ func (l *proxyLink) Update() api.ProxyUpdate {
 	if !v.Known {
 		return u
 	}
-	u.Term = api.ProxyTerm{Generation: v.ClusterState.Membership.Generation, Epoch: uint64(v.ClusterState.Epoch)}
+	u.Term = protocol.Term{Generation: v.ClusterState.Membership.Generation, Epoch: uint64(v.ClusterState.Epoch)}
 	u.TrustsLocal = l.inst != nil && l.inst.TrustsLocalTCP()
 	if v.ClusterState.Electing() {
 		return u
@@ -185,7 +186,7 @@ func changeProxies(all []cluster.ProxyCredential, q api.ProxyRequest) ([]cluster
 		return nil, err
 	}
 	switch i := slices.IndexFunc(all, func(c cluster.ProxyCredential) bool { return c.Name == q.Issue.Name }); {
-	case len(q.Issue.TokenHash) != len(api.HashProxyToken("")) || q.Issue.TokenHash == api.HashProxyToken(""):
+	case len(q.Issue.TokenHash) != len(protocol.HashToken("")) || q.Issue.TokenHash == protocol.HashToken(""):
 		return nil, errors.New("the token is missing")
 	case i >= 0 && all[i].TokenHash == q.Issue.TokenHash:
 		return all, nil

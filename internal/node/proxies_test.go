@@ -7,11 +7,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func TestChangeProxies(t *testing.T) {
 	issue := func(name, token string) api.ProxyRequest {
-		return api.ProxyRequest{Issue: &cluster.ProxyCredential{Name: name, TokenHash: api.HashProxyToken(token)}}
+		return api.ProxyRequest{Issue: &cluster.ProxyCredential{Name: name, TokenHash: protocol.HashToken(token)}}
 	}
 	web := []cluster.ProxyCredential{*issue("web", "one").Issue}
 	for what, c := range map[string]struct {
@@ -37,7 +38,7 @@ func (p tokenPlatform) ProxyToken() string { return p.token }
 func TestPlatformToken(t *testing.T) {
 	for token, want := range map[string]int{"": 0, "secret": 1} {
 		l := proxyLink{Process: &process.Process{Options: process.Options{Platform: tokenPlatform{token: token}}}}
-		if got := l.withPlatformToken(cluster.ClusterState{}).Proxies; len(got) != want || want == 1 && got[0].TokenHash != api.HashProxyToken(token) {
+		if got := l.withPlatformToken(cluster.ClusterState{}).Proxies; len(got) != want || want == 1 && got[0].TokenHash != protocol.HashToken(token) {
 			t.Errorf("token %q: %v", token, got)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -49,7 +50,7 @@ func TestReleasedNumbers(t *testing.T) {
 	consecutive(t, 0, quorum.Unknown, quorum.Applied, quorum.Conflict)
 	consecutive(t, 0, cluster.RestartNone, cluster.RestartOptional, cluster.RestartRequired)
 	consecutive(t, 0, cluster.TurnNone, cluster.TurnWaiting, cluster.TurnTaken)
-	if first := string([]byte{transport.Requests, transport.Proxies, api.ProxyConnection}); first != "hpp" {
+	if first := string([]byte{transport.Requests, transport.Proxies, protocol.Connection}); first != "hpp" {
 		t.Errorf("connections begin with %q, and were released with %q", first, "hpp")
 	}
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -55,7 +55,7 @@ func TestReleasedProxyCredential(t *testing.T) {
 			t.Fatal(err)
 		}
 		states := releasedStates(t, r, "state")
-		want := []cluster.ProxyCredential{{Name: "web", TokenHash: api.HashProxyToken(p.Token), Roles: []string{"app"}}}
+		want := []cluster.ProxyCredential{{Name: "web", TokenHash: protocol.HashToken(p.Token), Roles: []string{"app"}}}
 		if got := states[len(states)-1].State.Proxies; !reflect.DeepEqual(got, want) {
 			t.Errorf("credentials %+v, want %+v", got, want)
 		}

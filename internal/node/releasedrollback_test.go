@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/description"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -32,7 +32,7 @@ func TestReleasedRollback(t *testing.T) {
 		if !slices.ContainsFunc(last.Chain, func(b cluster.Branch) bool { return b.Rollback }) {
 			t.Errorf("no rollback in the history %+v", last.Chain)
 		}
-		own := released.Decode[restored.Copy](t, r.Read(t, "rollback/restored/restored.json"))
+		own := released.Decode[api.RestoredCopy](t, r.Read(t, "rollback/restored/restored.json"))
 		if own.End.End != rollback.To.End {
 			t.Errorf("the copy ends at %+v, and the rollback went to %+v", own.End, rollback.To)
 		}

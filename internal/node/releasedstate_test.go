@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
 	"github.com/holdfast-db/holdfast/internal/node/description"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/lineage"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
@@ -25,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/setaside"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -47,8 +47,8 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("rollback-reply", reflect.TypeFor[api.RollbackReply]())
 	s.Add("proxy-request", reflect.TypeFor[api.ProxyRequest]())
 	s.Add("proxy-reply", reflect.TypeFor[api.ProxyReply]())
-	s.Add("proxy-hello", reflect.TypeFor[api.ProxyHello]())
-	s.Add("proxy-update", reflect.TypeFor[api.ProxyUpdate]())
+	s.Add("proxy-hello", reflect.TypeFor[protocol.Hello]())
+	s.Add("proxy-update", reflect.TypeFor[protocol.Update]())
 	s.Add("import-request", reflect.TypeFor[pgimport.Request]())
 	s.Add("import-reply", reflect.TypeFor[pgimport.Reply]())
 	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
@@ -66,7 +66,7 @@ func TestReleasedFileFields(t *testing.T) {
 	s.Add("lineage.json", reflect.TypeFor[lineage.Record]())
 	s.Add("origin.json", reflect.TypeFor[lineage.OriginRecord]())
 	s.Add("bootstrapped.json", reflect.TypeFor[lineage.BootstrapMarker]())
-	s.Add("restored.json", reflect.TypeFor[restored.Copy]())
+	s.Add("restored.json", reflect.TypeFor[api.RestoredCopy]())
 	s.Add("holdfast-cluster.json", reflect.TypeFor[description.Description]())
 	released.Keeps(t, "fields/files.txt", s.Fields)
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -28,7 +28,7 @@ const (
 // dialResult is the outcome of the last connection to the primary.
 type dialResult struct {
 	err  error
-	term api.ProxyTerm
+	term protocol.Term
 	at   time.Time
 }
 
@@ -100,23 +100,23 @@ func (p *proxy) unhealthy(s routerState) string {
 	return ""
 }
 
-func (p *proxy) report() api.ProxyReport {
+func (p *proxy) report() protocol.Report {
 	s, c := p.router.state(), p.o.Config
-	r := api.ProxyReport{ID: p.router.id, Host: p.o.Host, Version: p.o.Version, Listen: c.Listen, ReadListen: c.ReadListen, DirectListen: c.DirectListen,
+	r := protocol.Report{ID: p.router.id, Host: p.o.Host, Version: p.o.Version, Listen: c.Listen, ReadListen: c.ReadListen, DirectListen: c.DirectListen,
 		Epoch: s.top.term.Epoch, Primary: s.top.primary, Problem: p.unhealthy(s), Waiting: int(p.waiting.used.Load()),
 		Sessions: s.sessions[portWrite] + s.sessions[portRead] + s.sessions[portPooled]}
 	r.Blocked = p.dialError(s.top) != nil
 	if c.Token != "" { // a proxy with a member's certificate reads that member's list
 		r.Agents = c.Agents[:min(len(c.Agents), maxReportedAgents)]
 	}
-	if limit := api.MaxProxyReport / 8; len(r.Problem) > limit {
+	if limit := protocol.MaxReport / 8; len(r.Problem) > limit {
 		r.Problem = r.Problem[:limit]
 	}
 	r.Drained = s.top.drain
 	if p.pool != nil {
 		status := p.pool.Status()
 		r.Waiting, r.Refusals, r.Disconnected = r.Waiting+status.Waiting, status.Refusals, p.disconnects.recent()
-		r.Pooler = &api.Pooler{Version: api.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true,
+		r.Pooler = &protocol.Pooler{Version: protocol.BuiltInPooler, PreparedStatements: true, Isolated: c.PoolSessions == config.IsolatedSessions, Disconnects: true,
 			ChannelBinding: p.certificate.current.Load().binding != nil}
 		if p.pool.Drained() != s.top.drain {
 			r.Drained = 0

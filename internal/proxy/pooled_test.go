@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // stallHandshake connects to a pooled port on the test's clock, and asks for TLS. Then it calls
@@ -31,7 +31,7 @@ func stallHandshake(t *testing.T, client func(t *testing.T, c net.Conn)) string 
 		p.certificate = must(newCertificate("", "", "", p.log, time.Now()))
 		p.clientTLS.GetCertificate = p.certificate.get
 		p.pool = p.newPool(t.Context())
-		p.pool.SetLogins(&api.ProxyLogins{})
+		p.pool.SetLogins(&protocol.Logins{})
 		near, far := net.Pipe()
 		var serving sync.WaitGroup
 		serving.Go(func() { p.servePooled(t.Context(), far) })

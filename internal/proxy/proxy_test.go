@@ -22,9 +22,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -57,7 +57,7 @@ type testbed struct {
 func (m *member) State() cluster.ClusterState {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return cluster.ClusterState{Version: 1, Epoch: cluster.Epoch(m.epoch), Proxies: []cluster.ProxyCredential{{Name: "web", TokenHash: api.HashProxyToken("token")}}}
+	return cluster.ClusterState{Version: 1, Epoch: cluster.Epoch(m.epoch), Proxies: []cluster.ProxyCredential{{Name: "web", TokenHash: protocol.HashToken("token")}}}
 }
 
 func (m *member) Read(context.Context) (cluster.ClusterState, error) {
@@ -70,13 +70,13 @@ func (m *member) Read(context.Context) (cluster.ClusterState, error) {
 	return state, nil
 }
 
-func (m *member) Update() api.ProxyUpdate {
+func (m *member) Update() protocol.Update {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return api.ProxyUpdate{Term: api.ProxyTerm{Epoch: m.epoch}, Primary: m.primary, Open: m.primary == m.name, Members: m.bed.members}
+	return protocol.Update{Term: protocol.Term{Epoch: m.epoch}, Primary: m.primary, Open: m.primary == m.name, Members: m.bed.members}
 }
 
-func (m *member) Logins(context.Context) (*api.ProxyLogins, error) { return &api.ProxyLogins{}, nil }
+func (m *member) Logins(context.Context) (*protocol.Logins, error) { return &protocol.Logins{}, nil }
 
 func (m *member) Rejects(net.IP) bool { return false }
 
@@ -152,7 +152,7 @@ func (b *testbed) start() (stop func()) {
 	gone, giveUp := context.WithTimeout(b.t.Context(), patience)
 	defer giveUp()
 	if wait.Until(gone, time.Millisecond, func() bool {
-		return !slices.ContainsFunc(slices.Concat(b.a.hub.Proxies(), b.b.hub.Proxies()), func(p api.Proxy) bool { return p.Connected })
+		return !slices.ContainsFunc(slices.Concat(b.a.hub.Proxies(), b.b.hub.Proxies()), func(p protocol.Proxy) bool { return p.Connected })
 	}) != nil {
 		b.t.Fatal("the earlier proxy is still connected")
 	}
@@ -166,12 +166,12 @@ func (b *testbed) start() (stop func()) {
 	stop = func() { cancel(); running.Wait() }
 	b.t.Cleanup(stop)
 	for _, m := range []*member{b.a, b.b} {
-		b.await(m, func(p api.Proxy) bool { return p.Connected && p.Epoch > 0 })
+		b.await(m, func(p protocol.Proxy) bool { return p.Connected && p.Epoch > 0 })
 	}
 	return stop
 }
 
-func (b *testbed) await(m *member, ok func(api.Proxy) bool) {
+func (b *testbed) await(m *member, ok func(protocol.Proxy) bool) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), patience)
 	defer cancel()
@@ -220,9 +220,9 @@ func TestFailoverResetsHoldsAndNeverReplays(t *testing.T) {
 		t.Errorf("a session on the deposed primary: %v", err)
 	}
 	held, gone := b.dial(sslRequest()), b.dial(sslRequest())
-	b.await(b.b, func(p api.Proxy) bool { return p.Waiting == 2 })
+	b.await(b.b, func(p protocol.Proxy) bool { return p.Waiting == 2 })
 	_ = gone.Close()
-	b.await(b.b, func(p api.Proxy) bool { return p.Waiting == 1 })
+	b.await(b.b, func(p protocol.Proxy) bool { return p.Waiting == 1 })
 	b.b.believe(2, "b")
 	b.expect(held, "b")
 	if a, b := b.a.received.Load(), b.b.received.Load(); a != 8 || b != 8 {
@@ -245,7 +245,7 @@ func TestClusterThatWentBackIsNamed(t *testing.T) {
 	b.b.believe(2, "b")
 	b.expect(b.dial(sslRequest()), "b")
 	b.b.believe(1, "a")
-	b.await(b.b, func(p api.Proxy) bool { return strings.Contains(p.Problem, "has seen epoch 2; if the cluster") })
+	b.await(b.b, func(p protocol.Proxy) bool { return strings.Contains(p.Problem, "has seen epoch 2; if the cluster") })
 }
 
 func TestPrimaryWithoutMajorityIsNotBelieved(t *testing.T) {
@@ -254,7 +254,7 @@ func TestPrimaryWithoutMajorityIsNotBelieved(t *testing.T) {
 	b.a.isolated = true
 	b.start()
 	held := b.dial(sslRequest())
-	b.await(b.a, func(p api.Proxy) bool { return p.Waiting == 1 })
+	b.await(b.a, func(p protocol.Proxy) bool { return p.Waiting == 1 })
 	b.a.mu.Lock()
 	b.a.isolated = false
 	b.a.mu.Unlock()
@@ -271,9 +271,9 @@ func TestDrainHoldsNewConnectionsOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.await(b.a, func(p api.Proxy) bool { return p.Drained != 0 })
+	b.await(b.a, func(p protocol.Proxy) bool { return p.Drained != 0 })
 	held := b.dial(sslRequest())
-	b.await(b.a, func(p api.Proxy) bool { return p.Waiting == 1 })
+	b.await(b.a, func(p protocol.Proxy) bool { return p.Waiting == 1 })
 	must(session.Write(sslRequest()))
 	b.expect(session, "")
 	end()
@@ -285,7 +285,7 @@ func TestIdleProxyNoticesAClosedPort(t *testing.T) {
 	b := newTestbed(t)
 	_ = b.a.server.Close()
 	b.start()
-	b.await(b.a, func(p api.Proxy) bool { return strings.HasPrefix(p.Problem, "cannot connect to a") })
+	b.await(b.a, func(p protocol.Proxy) bool { return strings.HasPrefix(p.Problem, "cannot connect to a") })
 }
 
 func TestRefusals(t *testing.T) {
@@ -300,13 +300,13 @@ func TestRefusals(t *testing.T) {
 		}
 	}
 	first := b.dial(sslRequest())
-	b.await(b.a, func(p api.Proxy) bool { return p.Waiting == 1 })
+	b.await(b.a, func(p protocol.Proxy) bool { return p.Waiting == 1 })
 	if e := b.refusal("require"); e.Code != cannotConnectNow || !strings.Contains(e.Message, "epoch 2 has no primary") {
 		t.Error(e)
 	}
 	b.a.believe(2, "a")
 	b.expect(first, "a")
-	b.await(b.a, func(p api.Proxy) bool { return p.Waiting == 0 })
+	b.await(b.a, func(p protocol.Proxy) bool { return p.Waiting == 0 })
 	b.expect(b.dial(sslRequest()), "a")
 	for _, mode := range []string{"disable", "require"} {
 		if e := b.refusal(mode); e.Code != tooManyConnections {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -19,7 +19,7 @@ func TestReleasedState(t *testing.T) {
 		name := filepath.Base(must(filepath.Glob(r.Copy(t, "proxy/state") + "/*"))[0])
 		released.Decode[storedState](t, r.Read(t, "proxy/state/"+name))
 		top := must(loadState(r.Copy(t, "proxy/state") + "/" + name))
-		if m := top.members; top.term != (api.ProxyTerm{Epoch: 2}) || len(m.Hosts) != 3 || m.Hosts[2].Name != "d" || m.Hosts[2].Postgres == "" || len(m.Removed) != 1 {
+		if m := top.members; top.term != (protocol.Term{Epoch: 2}) || len(m.Hosts) != 3 || m.Hosts[2].Name != "d" || m.Hosts[2].Postgres == "" || len(m.Removed) != 1 {
 			t.Errorf("term %+v, members %+v", top.term, m)
 		}
 	})
@@ -29,16 +29,16 @@ func TestReleasedMessages(t *testing.T) {
 	released.EachWith(t, "proxy", func(t *testing.T, r released.Release) {
 		c := must(config.ParseProxy("proxy.yaml", r.Read(t, "proxy/proxy.yaml")))
 		must(pki.ProxyClientTLS([]byte(c.CA)))
-		hello := readReleased[api.ProxyHello](t, r, "proxy/hello.json", api.MaxProxyReport)
+		hello := readReleased[protocol.Hello](t, r, "proxy/hello.json", protocol.MaxReport)
 		version := "1."
 		if r.Before(released.Sixth) { // these report their commit
 			version = string(r)
 		}
-		if hello.Protocol != api.ProxyProtocol || hello.Token != c.Token || !strings.HasPrefix(hello.Report.Version, version) || hello.Report.Pooler == nil {
+		if hello.Protocol != protocol.Version || hello.Token != c.Token || !strings.HasPrefix(hello.Report.Version, version) || hello.Report.Pooler == nil {
 			t.Errorf("protocol %d, report %+v, or another token than proxy.yaml's", hello.Protocol, hello.Report)
 		}
-		u := readReleased[api.ProxyUpdate](t, r, "proxy/update.json", api.MaxProxyUpdate)
-		if u.Protocol != api.ProxyProtocol || u.Term.Epoch != 2 || u.Primary != "b" || !u.Open || len(u.Members.Hosts) != 3 ||
+		u := readReleased[protocol.Update](t, r, "proxy/update.json", protocol.MaxUpdate)
+		if u.Protocol != protocol.Version || u.Term.Epoch != 2 || u.Primary != "b" || !u.Open || len(u.Members.Hosts) != 3 ||
 			len(u.Streaming) != 2 || len(u.ReplayLag) != 2 || u.Logins == nil || u.Logins.Verifiers["app"] == "" {
 			t.Errorf("update %+v", u)
 		}
@@ -46,7 +46,7 @@ func TestReleasedMessages(t *testing.T) {
 	})
 }
 
-func readReleased[T api.ProxyHello | api.ProxyUpdate](t *testing.T, r released.Release, name string, limit int) T {
+func readReleased[T protocol.Hello | protocol.Update](t *testing.T, r released.Release, name string, limit int) T {
 	released.Decode[T](t, r.Read(t, name))
-	return must(api.ReadProxyMessage[T](api.ProxyLines(bytes.NewReader(r.Read(t, name)), limit)))
+	return must(protocol.Read[T](protocol.Lines(bytes.NewReader(r.Read(t, name)), limit)))
 }

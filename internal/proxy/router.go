@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // portKind is also the value of the metrics' port label.
@@ -51,7 +51,7 @@ type agentState struct {
 	node string // empty until it has answered
 	err  error  // nil while it is connected and believed
 
-	transactions []string // see api.ProxyUpdate
+	transactions []string // see protocol.Update
 }
 
 // session is one connection to Postgres, from before the dial until it is closed.
@@ -86,7 +86,7 @@ func (r *router) notify() {
 }
 
 // update applies what the agent at address has sent. It returns an error if that was ignored.
-func (r *router) update(address string, from cluster.Identity, u api.ProxyUpdate) error {
+func (r *router) update(address string, from cluster.Identity, u protocol.Update) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	next, err := r.top.apply(from, u)
@@ -324,7 +324,7 @@ func (r *router) problemLocked() string {
 		return "no agent is usable (" + strings.Join(failures, "; ") + "); if the cluster has moved to other hosts, list them under `agents` in proxy.yaml"
 	case len(failures) == len(r.agents):
 		return "no agent is usable (" + strings.Join(failures, "; ") + ")"
-	case t.term == api.ProxyTerm{}:
+	case t.term == protocol.Term{}:
 		return "the agents have not read the cluster state yet"
 	case t.primary == "":
 		return fmt.Sprintf("epoch %d has no primary yet", t.term.Epoch)

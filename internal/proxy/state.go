@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
@@ -21,7 +21,7 @@ const stateFormat = 1
 // storedState keeps a restarted proxy from following a deposed primary or looking for former members.
 type storedState struct {
 	Format  int                `json:"format"`
-	Term    api.ProxyTerm      `json:"term"`
+	Term    protocol.Term      `json:"term"`
 	Members cluster.Membership `json:"members"`
 }
 
@@ -52,7 +52,7 @@ func (p *proxy) saveState(ctx context.Context) {
 		last = ctx.Err() != nil
 		top, changed := p.router.view()
 		b, err := json.Marshal(storedState{stateFormat, top.term, top.members})
-		if err == nil && top.term != (api.ProxyTerm{}) && !bytes.Equal(b, saved) {
+		if err == nil && top.term != (protocol.Term{}) && !bytes.Equal(b, saved) {
 			if err = os.MkdirAll(filepath.Dir(p.o.StateFile), 0o700); err == nil {
 				err = atomicfile.Write(p.o.StateFile, b, 0o600)
 			}

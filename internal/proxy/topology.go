@@ -9,16 +9,16 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // topology is what the agents have said so far. Its methods do no I/O and read no clock.
 type topology struct {
-	term     api.ProxyTerm // the highest ever seen
+	term     protocol.Term // the highest ever seen
 	members  cluster.Membership
 	resolved map[string]string
-	trusting map[string]bool // see api.ProxyUpdate.TrustsLocal
-	refusing map[string]bool // members that would refuse a new session; see api.ProxyUpdate.Full and Rejects
+	trusting map[string]bool // see protocol.Update.TrustsLocal
+	refusing map[string]bool // members that would refuse a new session; see protocol.Update.Full and Rejects
 
 	// These belong to term.
 	primary    string
@@ -29,15 +29,15 @@ type topology struct {
 	replayed   map[string]uint64
 	stalls     map[string]stall
 	roots      []byte
-	rejects    string // see api.ProxyUpdate.Rejects
-	writesFail string // see api.ProxyUpdate.WritesFail
+	rejects    string // see protocol.Update.Rejects
+	writesFail string // see protocol.Update.WritesFail
 	full       bool
 }
 
 var errNotMember = errors.New("its certificate is not that of a current member")
 
 // staleError rejects an update from an earlier term.
-type staleError struct{ got, have api.ProxyTerm }
+type staleError struct{ got, have protocol.Term }
 
 func (e staleError) Error() string {
 	return fmt.Sprintf("it reports epoch %d, but this proxy has seen epoch %d", e.got.Epoch, e.have.Epoch)
@@ -53,11 +53,11 @@ func (t *topology) admits(from cluster.Identity, offered cluster.Membership) boo
 }
 
 // apply returns the topology after an agent's update. It never returns to a lower term.
-func (t topology) apply(from cluster.Identity, u api.ProxyUpdate) (topology, error) {
+func (t topology) apply(from cluster.Identity, u protocol.Update) (topology, error) {
 	if !t.admits(from, u.Members) {
 		return t, errNotMember
 	}
-	if u.Term == (api.ProxyTerm{}) {
+	if u.Term == (protocol.Term{}) {
 		return t, nil
 	}
 	if t.term.After(u.Term) {

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func membersOf(version uint64, names ...cluster.NodeID) cluster.Membership {
@@ -23,15 +23,15 @@ func membersOf(version uint64, names ...cluster.NodeID) cluster.Membership {
 // highest term can open it.
 func TestTopologyFollowsTheHighestTerm(t *testing.T) {
 	names := []cluster.NodeID{"a", "b", "c"}
-	primaryOf := func(term api.ProxyTerm) string { return string(names[(term.Generation+term.Epoch)%3]) }
+	primaryOf := func(term protocol.Term) string { return string(names[(term.Generation+term.Epoch)%3]) }
 	rapid.Check(t, func(t *rapid.T) {
 		var top topology
-		var highest api.ProxyTerm
+		var highest protocol.Term
 		open := false
 		for range 30 {
 			from := rapid.SampledFrom(names).Draw(t, "from")
-			u := api.ProxyUpdate{Members: membersOf(0, names...), Open: rapid.Bool().Draw(t, "open"),
-				Term: api.ProxyTerm{Generation: rapid.Uint64Max(1).Draw(t, "generation"), Epoch: rapid.Uint64Range(1, 5).Draw(t, "epoch")}}
+			u := protocol.Update{Members: membersOf(0, names...), Open: rapid.Bool().Draw(t, "open"),
+				Term: protocol.Term{Generation: rapid.Uint64Max(1).Draw(t, "generation"), Epoch: rapid.Uint64Range(1, 5).Draw(t, "epoch")}}
 			if u.Open || rapid.Bool().Draw(t, "named") {
 				u.Primary = primaryOf(u.Term)
 			}
@@ -63,7 +63,7 @@ func TestTopologyAdmits(t *testing.T) {
 		{"new", membersOf(3, "a", "b"), errNotMember},
 		{"gone", membersOf(9, "gone"), errNotMember},
 	} {
-		next, err := top.apply(cluster.Identity{Name: c.from}, api.ProxyUpdate{Term: api.ProxyTerm{Epoch: 1}, Members: c.offered})
+		next, err := top.apply(cluster.Identity{Name: c.from}, protocol.Update{Term: protocol.Term{Epoch: 1}, Members: c.offered})
 		if !errors.Is(err, c.want) || top.members.After(next.members) {
 			t.Errorf("%s with version %d: %v, version %d", c.from, c.offered.Version, err, next.members.Version)
 		}

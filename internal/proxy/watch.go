@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -124,16 +124,16 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 	defer stop()
 	sender.Go(func() { p.sendReports(sending, conn) })
 
-	for lines := api.ProxyLines(conn, api.MaxProxyUpdate); ; heard = true {
-		_ = conn.SetReadDeadline(time.Now().Add(api.ProxyTimeout))
-		u, err := api.ReadProxyMessage[api.ProxyUpdate](lines)
+	for lines := protocol.Lines(conn, protocol.MaxUpdate); ; heard = true {
+		_ = conn.SetReadDeadline(time.Now().Add(protocol.Timeout))
+		u, err := protocol.Read[protocol.Update](lines)
 		switch {
 		case err != nil:
 			return heard, cause(err)
 		case u.Refusal != nil:
 			return heard, p.refused(from, u)
-		case u.Protocol != api.ProxyProtocol:
-			return heard, fmt.Errorf("the agent speaks protocol %d and this proxy %d: run the same version of holdfast on both", u.Protocol, api.ProxyProtocol)
+		case u.Protocol != protocol.Version:
+			return heard, fmt.Errorf("the agent speaks protocol %d and this proxy %d: run the same version of holdfast on both", u.Protocol, protocol.Version)
 		}
 		err = p.router.update(address, from, u)
 		if _, stale := errors.AsType[staleError](err); err != nil && !stale { // a stale agent soon catches up
@@ -155,7 +155,7 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 }
 
 // refused ends the proxy if its credential is revoked. An agent of an earlier term cannot know that.
-func (p *proxy) refused(from cluster.Identity, u api.ProxyUpdate) error {
+func (p *proxy) refused(from cluster.Identity, u protocol.Update) error {
 	if top, _ := p.router.view(); u.Refusal.Final && !slices.Contains(top.members.Removed, from) && !top.term.After(u.Term) {
 		p.fail(fmt.Errorf("%w by %s: %s", ErrRefused, from.Name, u.Refusal.Text))
 	}
@@ -166,13 +166,13 @@ func (p *proxy) refused(from cluster.Identity, u api.ProxyUpdate) error {
 func (p *proxy) sendReports(ctx context.Context, conn *tls.Conn) {
 	defer conn.NetConn().Close() //nolint:errcheck // also ends the reader
 	out := json.NewEncoder(conn)
-	_ = conn.SetWriteDeadline(time.Now().Add(api.ProxyTimeout))
+	_ = conn.SetWriteDeadline(time.Now().Add(protocol.Timeout))
 	_, changed := p.router.view()
-	err := out.Encode(api.ProxyHello{Protocol: api.ProxyProtocol, Token: p.o.Config.Token, Report: p.report()})
+	err := out.Encode(protocol.Hello{Protocol: protocol.Version, Token: p.o.Config.Token, Report: p.report()})
 	for err == nil {
 		select {
 		case <-changed:
-		case <-time.After(api.ProxyHeartbeat):
+		case <-time.After(protocol.Heartbeat):
 		case <-ctx.Done():
 			if report := p.report(); p.leaving.Load() {
 				report.Leaving = true
@@ -182,7 +182,7 @@ func (p *proxy) sendReports(ctx context.Context, conn *tls.Conn) {
 			return
 		}
 		_, changed = p.router.view()
-		_ = conn.SetWriteDeadline(time.Now().Add(api.ProxyTimeout))
+		_ = conn.SetWriteDeadline(time.Now().Add(protocol.Timeout))
 		err = out.Encode(p.report())
 	}
 }
@@ -203,13 +203,13 @@ func (p *proxy) dialAgentAt(ctx context.Context, address string) (*tls.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	conn, err := dialTLS(ctx, address, api.ProxyConnection, conf)
+	conn, err := dialTLS(ctx, address, protocol.Connection, conf)
 	// A released agent hangs up on the unknown first byte, but completes a handshake after a known
 	// one. The second try rules out an agent that was only starting.
 	if hungUp(err) {
 		if legacy, legacyErr := dialTLS(ctx, address, legacyRequests, conf); legacyErr == nil {
 			_ = legacy.Close()
-			if conn, err = dialTLS(ctx, address, api.ProxyConnection, conf); hungUp(err) {
+			if conn, err = dialTLS(ctx, address, protocol.Connection, conf); hungUp(err) {
 				return nil, errTooOld
 			}
 		}
@@ -221,20 +221,20 @@ func (p *proxy) dialAgentAt(ctx context.Context, address string) (*tls.Conn, err
 }
 
 // Running asks the agents which proxies use a credential. Agents of earlier releases list none.
-func Running(ctx context.Context, c *config.Proxy, conf *tls.Config) (all []api.Proxy) {
-	lists := make([][]api.Proxy, len(c.Agents))
+func Running(ctx context.Context, c *config.Proxy, conf *tls.Config) (all []protocol.Proxy) {
+	lists := make([][]protocol.Proxy, len(c.Agents))
 	var asking sync.WaitGroup
 	for i, address := range c.Agents {
 		asking.Go(func() {
-			conn, err := dialTLS(ctx, address, api.ProxyConnection, conf)
+			conn, err := dialTLS(ctx, address, protocol.Connection, conf)
 			if err != nil {
 				return
 			}
 			defer conn.NetConn().Close() //nolint:errcheck // the answer has been read
-			_ = conn.SetDeadline(time.Now().Add(api.ProxyTimeout))
+			_ = conn.SetDeadline(time.Now().Add(protocol.Timeout))
 			// An earlier release takes the sender for a proxy, and forgets one that is leaving.
-			_ = json.NewEncoder(conn).Encode(api.ProxyHello{Protocol: api.ProxyProtocol, Token: c.Token, List: true, Report: api.ProxyReport{Leaving: true}})
-			u, _ := api.ReadProxyMessage[api.ProxyUpdate](api.ProxyLines(conn, api.MaxProxyUpdate))
+			_ = json.NewEncoder(conn).Encode(protocol.Hello{Protocol: protocol.Version, Token: c.Token, List: true, Report: protocol.Report{Leaving: true}})
+			u, _ := protocol.Read[protocol.Update](protocol.Lines(conn, protocol.MaxUpdate))
 			lists[i] = u.Proxies
 		})
 	}
@@ -251,7 +251,7 @@ func dialTLS(ctx context.Context, address string, first byte, conf *tls.Config) 
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, api.ProxyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, protocol.Timeout)
 	defer cancel()
 	conn := tls.Client(raw, conf)
 	if _, err = raw.Write([]byte{first}); err == nil {

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -23,7 +23,7 @@ func TestPageCheckWithReleasedAgents(t *testing.T) {
 	c.AwaitHealthy()
 	file := primary.Exec(clustertest.AppUser, "CREATE TABLE public.t AS SELECT generate_series(1, 1000)", "SELECT pg_relation_filepath('public.t')")
 
-	var members map[string]pagecheck.Status
+	var members map[string]api.PageStatus
 	must(t, json.Unmarshal([]byte(standby.MustRun("pages", "check", "--rate", "1GB", "--json")), &members))
 	for _, n := range []*clustertest.Node{primary, standby} {
 		if st := members[n.Name]; st.Checks == 0 || len(st.Last.NotCompared) > 0 {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -61,7 +62,7 @@ func testProxiesAcrossAnUpgrade(t *testing.T, from released.Release) {
 	}
 	moveTo := func(n *clustertest.Node) {
 		c.Await("both proxies", func(s api.Status) bool {
-			return len(s.Proxies) == 2 && !slices.ContainsFunc(s.Proxies, func(p api.Proxy) bool { return !p.Connected || p.Epoch != s.Epoch || p.Problem != "" })
+			return len(s.Proxies) == 2 && !slices.ContainsFunc(s.Proxies, func(p protocol.Proxy) bool { return !p.Connected || p.Epoch != s.Epoch || p.Problem != "" })
 		})
 		switchover(c, n)
 		for _, p := range proxies {

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -117,7 +118,7 @@ func recordProxy(t *testing.T, c *clustertest.Cluster) {
 	clientTLS, clientErr := pki.ProxyClientTLS([]byte(issued.CA))
 	must(t, errors.Join(liveErr, clientErr))
 	proxy, agent := tls.Server(down, live.ProxyServerTLS()), tls.Client(up, clientTLS)
-	reports, updates := api.ProxyLines(proxy, api.MaxProxyReport), api.ProxyLines(agent, api.MaxProxyUpdate)
+	reports, updates := protocol.Lines(proxy, protocol.MaxReport), protocol.Lines(agent, protocol.MaxUpdate)
 
 	if !reports.Scan() {
 		t.Fatal("no hello: ", reports.Err())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/drivertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -132,7 +133,7 @@ func TestSessionsOutliveTheAgents(t *testing.T) {
 		}
 		return nil
 	})
-	time.Sleep(2 * api.ProxyTimeout)
+	time.Sleep(2 * protocol.Timeout)
 	mustQuery(t, session, "CREATE TABLE t (id int)")
 	awaitValue(c, p.Listen, "", "SELECT count(*) FROM t", "0")
 	if _, err := p.Get("/health"); err == nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
 
@@ -174,7 +175,7 @@ func testQueue(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy) {
 	go func() { _, err := query(queued, "CREATE TABLE cancelled ()"); ended <- err }()
 	awaitMetric(c, p, "pool_waiting", "1")
 	c.Await("a waiting client", func(s api.Status) bool {
-		return slices.ContainsFunc(s.Proxies, func(p api.Proxy) bool { return p.Waiting == 1 })
+		return slices.ContainsFunc(s.Proxies, func(p protocol.Proxy) bool { return p.Waiting == 1 })
 	})
 	_ = queued.CancelRequest(t.Context())
 	if err := <-ended; sqlState(err) != "57014" {

@@ -15,7 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 )
 
@@ -157,7 +156,7 @@ func (s *scene) status() (api.Status, []*api.Local) {
 		l.Archive.URL, l.Archive.Backups, l.Archive.CompleteUntil, l.Archive.LagSeconds = "file:///archive", 1, began, new(0.0)
 		l.Archive.Failure = s.archiveFailure
 		if s.archiveUnknown {
-			l.Archive = backup.Status{URL: l.Archive.URL}
+			l.Archive = api.ArchiveStatus{URL: l.Archive.URL}
 		}
 		answers[i] = l
 	}

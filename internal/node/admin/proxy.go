@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // Proxies changes or lists the proxy credentials. After any error but a RefusedError the outcome is unknown.
@@ -29,7 +30,7 @@ func (c Client) Proxies(ctx context.Context, q api.ProxyRequest) (api.ProxyReply
 func (c Client) IssueProxy(ctx context.Context, name string, roles []string) (*config.Proxy, error) {
 	p := config.DefaultProxy()
 	p.Token = config.ProxyTokenPrefix + rand.Text()
-	r, err := c.Proxies(ctx, api.ProxyRequest{Issue: &cluster.ProxyCredential{Name: name, TokenHash: api.HashProxyToken(p.Token), Roles: roles}})
+	r, err := c.Proxies(ctx, api.ProxyRequest{Issue: &cluster.ProxyCredential{Name: name, TokenHash: protocol.HashToken(p.Token), Roles: roles}})
 	p.Cluster, p.Agents, p.CA = r.Cluster, r.Agents, r.CA
 	return p, err
 }

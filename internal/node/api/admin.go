@@ -1,5 +1,5 @@
 // Package api has the types and paths of an agent's admin socket and status. Their JSON
-// names are released and must not change.
+// names are released and must not change. It imports no part of the agent: the parts import it.
 package api
 
 import (
@@ -8,7 +8,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
-	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 )
 
 // AdminSocket is where an agent with this runtime directory is asked by people on
@@ -122,5 +121,5 @@ type MemberReply struct {
 
 	Offer cluster.ArchiveOffer `json:"offer,omitzero"` // found by OpArchiveOffer
 
-	reconfig.SettingsReport
+	SettingsReport
 }

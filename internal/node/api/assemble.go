@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -107,13 +106,10 @@ func describeMember(m *Member, l *Local, err error, r cluster.ClusterState, end 
 		return
 	}
 	m.Answers, m.Leads, m.Version, m.Alarms = true, l.Leads, l.Version, l.Alarms
-	m.Failed, m.Copying, m.SettingsStatus = l.Failed, l.Copying, l.Settings
-	m.Disks, m.Certificates, m.CatchUp, m.Overloaded = l.Disks, l.Certificates, l.CatchUp, l.Overloaded
-	m.Crash, m.SavedWAL, m.Problem = l.Crash, l.SavedWAL, l.Postgres.Problem
+	m.MemberReport, m.SettingsStatus, m.Problem = l.MemberReport, l.Settings, l.Postgres.Problem
 	if l.Restored != nil {
 		m.RestoredCopy = l.Restored.Made
 	}
-	m.Pages = l.Pages
 	if l.Notify != nil {
 		m.Notify = l.Notify.Status
 	}
@@ -189,14 +185,14 @@ func ShortError(err error) string {
 
 // describeArchive takes the archive's status from the primary, or else from a member that has one.
 func (s *Status) describeArchive(answers []*Local) {
-	var members []backup.Member
-	var job *backup.Job
+	var members []archiveMember
+	var job *BackupJob
 	answered, final := false, false
 	for i, m := range s.Members {
 		if m.Role == RoleWitness {
 			continue
 		}
-		x := backup.Member{Name: m.Node, Zone: m.Zone}
+		x := archiveMember{Name: m.Node, Zone: m.Zone}
 		if l := answers[i]; l != nil {
 			x.Status, answered = &l.Archive, true
 			if m.Role == RolePrimary || !final && s.Archive.URL == "" && !s.Archive.Command {
@@ -210,7 +206,7 @@ func (s *Status) describeArchive(answers []*Local) {
 	}
 	s.Archive.Job = job
 	if s.Known && answered {
-		s.Warnings = append(s.Warnings, backup.Warnings(s.Archive, members)...)
+		s.Warnings = append(s.Warnings, archiveWarnings(s.Archive, members)...)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 )
 
 // electionAndPromotion is a generous time for the steps of a failover other than detection and replay.
@@ -27,7 +26,7 @@ func replaySeconds(l *Local) *float64 {
 	switch {
 	case l.Replay != nil:
 		return l.Replay.Seconds
-	case p.Running && !p.Primary && p.End <= p.Replayed+observed.TrivialBacklog: // an older agent measures nothing
+	case p.Running && !p.Primary && p.End <= p.Replayed+TrivialBacklog: // an older agent measures nothing
 		return new(0.0)
 	}
 	return nil

@@ -25,7 +25,7 @@ func TestExpectedFailover(t *testing.T) {
 			t.Errorf("got %q and %+v, want %q", s.ExpectedFailover, s.Failover(), want)
 		}
 	}
-	s := Status{Members: []Member{{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.0), Overloaded: "its disk is saturated"}}}
+	s := Status{Members: []Member{{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.0), MemberReport: MemberReport{Overloaded: "its disk is saturated"}}}}
 	s.EstimateFailover(timing)
 	if s.ExpectedFailover.String() != "at least 1s, and up to a minute more because b is overloaded" {
 		t.Errorf("with an overloaded standby: %s", s.ExpectedFailover)

@@ -3,6 +3,8 @@ package api
 import (
 	"strings"
 	"testing"
+
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func TestWarnOfOldAgents(t *testing.T) {
@@ -21,11 +23,11 @@ func TestWarnOfOldAgents(t *testing.T) {
 		{"the operator's own name", "10.0.0.4 10.0.0.5 10.0.0.6", "agents.internal", false},
 		{"an earlier release", "10.0.0.4 10.0.0.5 10.0.0.6", "", false},
 	} {
-		p := Proxy{Name: "web", Connected: true}
+		p := protocol.Proxy{Name: "web", Connected: true}
 		for host := range strings.FieldsSeq(c.agents) {
 			p.Agents = append(p.Agents, host+":7400")
 		}
-		s := Status{Proxies: []Proxy{p, p}}
+		s := Status{Proxies: []protocol.Proxy{p, p}}
 		for host := range strings.FieldsSeq(c.members) {
 			s.Members = append(s.Members, Member{Node: host, Address: host + ":7400"})
 		}

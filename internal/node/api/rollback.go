@@ -8,8 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
+	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
 // PathRollback takes a RollbackRequest, on the admin socket and between agents.
@@ -57,9 +56,9 @@ type RollbackRequest struct {
 
 // RollbackReply answers a RollbackRequest.
 type RollbackReply struct {
-	Error   string             `json:"error,omitempty"`
-	Kind    backup.FailureKind `json:"error_kind,omitempty"`
-	Unknown bool               `json:"unknown,omitempty"` // the request may have had its effect despite Error
+	Error   string      `json:"error,omitempty"`
+	Kind    FailureKind `json:"error_kind,omitempty"`
+	Unknown bool        `json:"unknown,omitempty"` // the request may have had its effect despite Error
 
 	Location restore.Location `json:"location,omitzero"`
 	Members  []RollbackMember `json:"members,omitempty"` // the primary comes first
@@ -80,13 +79,13 @@ type PreparedTransaction struct {
 
 // RollbackMember is the state of one member's restored copy.
 type RollbackMember struct {
-	Node        string             `json:"node"`
-	Needed      bool               `json:"needed"` // see change.NeedsCopy
-	Unreachable bool               `json:"unreachable,omitempty"`
-	Error       string             `json:"error,omitempty"`
-	Kind        backup.FailureKind `json:"error_kind,omitempty"`
-	Progress    *archive.Progress  `json:"progress,omitempty"` // while it restores
-	Copy        *restored.Copy     `json:"copy,omitempty"`
+	Node        string            `json:"node"`
+	Needed      bool              `json:"needed"` // see change.NeedsCopy
+	Unreachable bool              `json:"unreachable,omitempty"`
+	Error       string            `json:"error,omitempty"`
+	Kind        FailureKind       `json:"error_kind,omitempty"`
+	Progress    *archive.Progress `json:"progress,omitempty"` // while it restores
+	Copy        *RestoredCopy     `json:"copy,omitempty"`
 }
 
 // Preview is the primary's copy as a user can inspect it.
@@ -216,4 +215,30 @@ func RestoredCopyNotes(s Status) []string {
 		return nil
 	}
 	return []string{"a restored copy for a rollback takes disk space on " + strings.Join(names, ", ") + " for up to a day: remove it with `holdfast cluster rollback --abort`"}
+}
+
+// FailureKind classifies the error of a restore for another process. The values travel between agents.
+type FailureKind string
+
+// The kinds. Any other error has none.
+const (
+	FailureDamage  FailureKind = "damage"  // of the archive
+	FailureInvalid FailureKind = "invalid" // the target or the key
+	FailureNoSpace FailureKind = "no-space"
+	FailureOutage  FailureKind = "outage" // any other error of a worker
+)
+
+// RestoredCopy describes a complete copy.
+type RestoredCopy struct {
+	Format      int                 `json:"format"`
+	Incarnation cluster.Incarnation `json:"incarnation"`
+	Made        time.Time           `json:"made"`
+	Version     uint64              `json:"version"` // of the cluster state then
+
+	Backup   string           `json:"backup"`
+	Stop     cluster.LSN      `json:"stop_lsn"` // that was asked for; after a WAL switch, End is later
+	End      cluster.Point    `json:"end"`
+	History  []cluster.Branch `json:"history"`
+	Limits   wal.Limits       `json:"limits"` // that a hot standby needs
+	Warnings []string         `json:"warnings,omitempty"`
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 )
 
 // describeRules warns of a standby that would treat clients differently from the primary. It may

@@ -8,17 +8,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/diskusage"
-	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
-	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
-	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
-	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // Local is what one agent says of itself.
@@ -40,10 +31,7 @@ type Local struct {
 	Lowered      []string             `json:"lowered,omitempty"`         // see Status
 	Unlogged     []string             `json:"unlogged_tables,omitempty"` // see Status
 	Startup      string               `json:"beginning,omitempty"`       // what it does before there is a cluster state to read, in words
-	Failed       *Failure             `json:"failed,omitempty"`          // see Member
-	Copying      *rebuild.Copy        `json:"copying,omitempty"`         // likewise
-	CatchUp      *catchup.Progress    `json:"catch_up,omitempty"`        // likewise
-	Replay       *observed.Replay     `json:"replay,omitempty"`          // nil from an older agent
+	Replay       *Replay              `json:"replay,omitempty"`          // nil from an older agent
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	Recloning         bool   `json:"recloning,omitempty"`          // it is replacing its data directory
@@ -54,29 +42,20 @@ type Local struct {
 	Recovering        bool   `json:"recovering,omitempty"`         // see Status
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // likewise
 
-	Overloaded string `json:"overloaded,omitempty"` // see Member
-	Plans      []Plan `json:"planned,omitempty"`
+	Plans []Plan `json:"planned,omitempty"`
 
-	Crash    *postmaster.Crash   `json:"last_crash,omitempty"` // see Member
-	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // likewise
-
-	Unproven probe.Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
+	Unproven Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
 
-	Disks        []diskusage.Volume `json:"disks,omitempty"`
-	Certificates []Certificate      `json:"certificates,omitempty"`
-
-	Settings reconfig.SettingsStatus `json:"settings,omitzero"`
-	OwnRules *[]string               `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
+	Settings SettingsStatus `json:"settings,omitzero"`
+	OwnRules *[]string      `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
 
 	PendingReload       bool     `json:"pending_reload,omitempty"`        // its node.yaml has valid settings or rules that are not in force
 	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply
 	PostgresUpdate      string   `json:"postgres_update,omitempty"`       // a newer version of the server's package that its apt knows
 
-	Pages *pagecheck.Status `json:"pages,omitempty"`
-
-	Restored *restored.Copy `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
+	Restored *RestoredCopy `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
 
 	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 
@@ -84,9 +63,24 @@ type Local struct {
 	Scraped bool           `json:"scraped,omitempty"`   // somebody has read its metrics lately
 	Uptime  time.Duration  `json:"uptime_ns,omitempty"` // of the agent
 
-	Archive backup.Status    `json:"archive,omitzero"`
-	Backups *backup.Overview `json:"backup_overview,omitempty"`
-	Proxies []Proxy          `json:"proxies,omitempty"`
+	Archive ArchiveStatus    `json:"archive,omitzero"`
+	Backups *BackupOverview  `json:"backup_overview,omitempty"`
+	Proxies []protocol.Proxy `json:"proxies,omitempty"`
+
+	MemberReport
+}
+
+// MemberReport is the part of Local that a Member shows unchanged.
+type MemberReport struct {
+	Failed       *Failure      `json:"failed,omitempty"`     // its last attempt to make its directory from the primary's
+	Copying      *Copy         `json:"copying,omitempty"`    // the copy that is under way
+	CatchUp      *CatchUp      `json:"catch_up,omitempty"`   // the WAL that it replays before it can stream
+	Overloaded   string        `json:"overloaded,omitempty"` // what its host is short of, and which sessions are active
+	Crash        *Crash        `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
+	SavedWAL     Directory     `json:"saved_wal,omitzero"`   // the diverged WAL that it keeps
+	Disks        []Volume      `json:"disks,omitempty"`
+	Certificates []Certificate `json:"certificates,omitempty"`
+	Pages        *PageStatus   `json:"pages,omitempty"` // absent for a witness, and for an agent without the page check
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -123,26 +117,15 @@ type Member struct {
 	Leaving     bool                `json:"leaving,omitempty"`
 	Version     string              `json:"version,omitempty"`
 	Alarms      alarm.Active        `json:"alarms,omitempty"`
-	Failed      *Failure            `json:"failed,omitempty"`   // its last attempt to make its directory from the primary's
-	Copying     *rebuild.Copy       `json:"copying,omitempty"`  // the copy that is under way
-	CatchUp     *catchup.Progress   `json:"catch_up,omitempty"` // the WAL that it replays before it can stream
 
 	ReplaySeconds *float64 `json:"replay_seconds,omitempty"` // to replay the WAL that it has; nil if unknown
-	Overloaded    string   `json:"overloaded,omitempty"`     // what its host is short of, and which sessions are active
-
-	Crash    *postmaster.Crash   `json:"last_crash,omitempty"` // the last signal that stopped its Postgres since its agent started
-	SavedWAL diskusage.Directory `json:"saved_wal,omitzero"`   // the diverged WAL that it keeps
 
 	RestoredCopy time.Time `json:"restored_copy,omitzero"` // when it made the copy that it holds for a rollback
 
-	Disks        []diskusage.Volume `json:"disks,omitempty"`
-	Certificates []Certificate      `json:"certificates,omitempty"`
-
-	Pages *pagecheck.Status `json:"pages,omitempty"` // absent for a witness, and for an agent without the page check
-
 	Notify notify.Status `json:"notify,omitzero"`
 
-	reconfig.SettingsStatus
+	MemberReport
+	SettingsStatus
 
 	Problem string `json:"problem,omitempty"` // a fault of its configuration, files or replay that would hinder a promotion
 
@@ -190,15 +173,15 @@ type Status struct {
 	ExpectedFailover *FailoverTime `json:"expected_failover,omitempty"`    // absent without a reachable synchronous standby
 	CommitDelay      float64       `json:"commit_delay_seconds,omitempty"` // see replay.throttle_commits
 
-	Planned []Plan   `json:"planned,omitempty"`
-	Proxies []Proxy  `json:"proxies,omitempty"`
-	Upgrade *Upgrade `json:"upgrade,omitempty"`
+	Planned []Plan           `json:"planned,omitempty"`
+	Proxies []protocol.Proxy `json:"proxies,omitempty"`
+	Upgrade *Upgrade         `json:"upgrade,omitempty"`
 
 	Rollback *Rollback `json:"rollback,omitempty"`
 
-	Archive  backup.Status    `json:"archive,omitzero"`
-	Backups  *backup.Overview `json:"backup_overview,omitempty"` // absent unless the primary answers
-	Warnings []string         `json:"warnings,omitempty"`        // risks in the configuration; the cluster may still be healthy
+	Archive  ArchiveStatus   `json:"archive,omitzero"`
+	Backups  *BackupOverview `json:"backup_overview,omitempty"` // absent unless the primary answers
+	Warnings []string        `json:"warnings,omitempty"`        // risks in the configuration; the cluster may still be healthy
 
 	PendingReload []string `json:"pending_reload,omitempty"` // members; see Local
 }

@@ -14,7 +14,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what status is now")
@@ -111,7 +110,7 @@ var troubles = map[string]func(*looked){
 	},
 	"standby-copies": func(l *looked) {
 		l.answers[2].Postgres = cluster.Postgres{}
-		l.answers[2].Copying = &rebuild.Copy{From: "a", Done: 3 << 30, Total: 12 << 30}
+		l.answers[2].Copying = &Copy{From: "a", Done: 3 << 30, Total: 12 << 30}
 		l.register(func(r *cluster.ClusterState) { r.S = r.S[:1] })
 	},
 	"standby-blank": func(l *looked) {

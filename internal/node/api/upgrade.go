@@ -2,12 +2,12 @@ package api
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 )
 
 // PathUpgrade takes an UpgradeRequest, on the admin socket and between agents.
@@ -99,7 +99,7 @@ type UpgradeMember struct {
 	Node string `json:"node"`
 	// Links means that this standby expects to link its files: it has no known damage, and its agent can.
 	Links bool `json:"links,omitempty"`
-	conversion.UpgradeCheck
+	UpgradeVerdict
 }
 
 // Passed reports whether the check found no obstacle.
@@ -166,4 +166,44 @@ func (s *Status) describeUpgrade() (explains bool) {
 		}
 	}
 	return s.Majority()
+}
+
+// UpgradeVerdict is one member's verdict on a major upgrade.
+type UpgradeVerdict struct {
+	From     int      `json:"from"`
+	To       int      `json:"to"`
+	Problems []string `json:"problems,omitempty"`
+	Warnings []string `json:"warnings,omitempty"`
+	Unlogged []string `json:"unlogged_tables,omitempty"` // those with rows, which a rollback may empty
+
+	Size int64 `json:"size_bytes"` // of its databases
+	Free int64 `json:"free_bytes"` // beside its data directory
+
+	Rehearsed *Rehearsed `json:"rehearsed,omitempty"` // on a primary that has passed
+	// Collations has the new version's collation version for each provider that indexes depend on.
+	Collations map[string]string `json:"collations,omitempty"`
+}
+
+// SortsDifferently returns the problems of a standby whose new version would not sort as the primary's.
+func (c UpgradeVerdict) SortsDifferently(primary UpgradeVerdict) (problems []string) {
+	for _, provider := range slices.Sorted(maps.Keys(c.Collations)) {
+		if want, used := primary.Collations[provider]; used && c.Collations[provider] != want {
+			problems = append(problems, fmt.Sprintf("PostgreSQL %d has the %s collation version %s, and %s on the primary, so indexes would miss rows here: install the same build and OS release",
+				c.To, provider, c.Collations[provider], want))
+		}
+	}
+	return problems
+}
+
+// FitsTwice reports whether a clone fits beside the old data directory.
+func (c UpgradeVerdict) FitsTwice() bool { return c.Free > c.Size+max(256<<20, c.Size/20) }
+
+// Rehearsed is what an upgrade of a copy without rows has shown.
+type Rehearsed struct {
+	Seconds      float64  `json:"seconds"`
+	Files        int      `json:"files"`                   // in the data directory
+	CatalogBytes int64    `json:"catalog_bytes,omitempty"` // that standbys receive even if they link
+	Copies       bool     `json:"copies,omitempty"`        // the upgrade copies the files, to rebuild indexes
+	ReindexBytes int64    `json:"reindex_bytes,omitempty"` // that this reads
+	Notes        []string `json:"notes,omitempty"`         // about those indexes
 }

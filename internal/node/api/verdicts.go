@@ -7,8 +7,6 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
 )
 
 // Answer has three values, because unknown is never good.
@@ -52,7 +50,7 @@ func (l *Local) writesFail() string {
 	switch {
 	case l.Open && l.Postgres.ReloadRejected && !l.Postgres.AcceptsClients:
 		return "Postgres has not loaded the client rules, so new connections may be rejected"
-	case l.Unproven == probe.ProbesFail:
+	case l.Unproven == ProbesFail:
 		return "test commits time out or fail, so Postgres or its disk hangs"
 	case l.CommitsBlocked && l.Alarms[alarm.AgentSQL] != "":
 		return lockedOutText
@@ -169,9 +167,9 @@ func (s *Status) Restore() Verdict {
 		return Verdict{No, "there is no archive, so there are no backups"}
 	case why != "" && !s.Open && a.LagSeconds == nil && a.Backups > 0 && a.Unrestorable+a.Failure == "" && a.Diverged == nil:
 		return Verdict{Unknown, "the archive was complete when a primary last checked it, but " + a.Unarchived()}
-	case a.Unrestorable == backup.NotListed && (!s.Open || fault == "") && a.Diverged == nil:
+	case a.Unrestorable == BackupsNotListed && (!s.Open || fault == "") && a.Diverged == nil:
 		return Verdict{Unknown, "no running primary has listed the backups"}
-	case a.Unrestorable == backup.NotListed && fault != "":
+	case a.Unrestorable == BackupsNotListed && fault != "":
 		return Verdict{No, fault}
 	case why != "":
 		return Verdict{No, why}

@@ -8,8 +8,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -69,7 +67,7 @@ func (m Member) waiting(s *Status) string {
 	return "is not streaming: " + m.State.Label() + m.lastFailure()
 }
 
-func howFar(c rebuild.Copy) string {
+func howFar(c Copy) string {
 	if c.Archive {
 		c.From = "the archive"
 	}
@@ -90,7 +88,7 @@ func howFar(c rebuild.Copy) string {
 	return text
 }
 
-func describeCatchUp(c catchup.Progress) string {
+func describeCatchUp(c CatchUp) string {
 	text, left := "is replaying WAL before it streams", "not gaining on the primary yet"
 	if c.Archive {
 		text = "is catching up from the archive"

@@ -7,15 +7,12 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 // silence is how long a standby may go without the primary's status before it speaks for it.
 const silence = 2 * tickInterval
-
-// NotListed is Shared.Unrestorable until a primary has read the archive. An archive that was in use
-// is not known to be damaged then, and counts as failing if a cold start does not explain the wait.
-const NotListed = "the primary has yet to list the backups in the archive"
 
 type alarmTexts map[alarm.Kind]string
 
@@ -35,13 +32,13 @@ func (s *Service) raiseAlarms() {
 
 // excuseColdStart applies the rule of NotListed. t is nil on a member that does not archive.
 func (texts alarmTexts) excuseColdStart(t *term) {
-	if texts[alarm.ArchiveUnrestorable] == NotListed && (t == nil || t.resumes) {
+	if texts[alarm.ArchiveUnrestorable] == api.BackupsNotListed && (t == nil || t.resumes) {
 		delete(texts, alarm.ArchiveUnrestorable)
 		if mutation.ColdStartReportsLoss.Active() && t != nil {
-			texts[alarm.ArchiveDiverged] = NotListed
+			texts[alarm.ArchiveDiverged] = api.BackupsNotListed
 		}
 		if t != nil && time.Since(t.began) > FirstUploadWait {
-			texts[alarm.ArchiveFailing] = cmp.Or(texts[alarm.ArchiveFailing], NotListed)
+			texts[alarm.ArchiveFailing] = cmp.Or(texts[alarm.ArchiveFailing], api.BackupsNotListed)
 		}
 	}
 }
@@ -90,7 +87,7 @@ func (t *term) alarms() alarmTexts {
 	}
 	t.mu.Unlock()
 	why, drained := failure(st, now), t.stopped && st.CaughtUp && st.Stored >= st.Durable
-	t.share(func(x *Shared) {
+	t.share(func(x *api.SharedArchiveStatus) {
 		if st.CaughtUp {
 			x.CompleteUntil = now.Add(-st.Lag - ship.LagResolution).Truncate(time.Millisecond)
 		} else {
@@ -100,7 +97,7 @@ func (t *term) alarms() alarmTexts {
 		if !v.began.IsZero() || v.text() != "" {
 			x.Unrestorable = v.text()
 		} else if x.Backups == 0 {
-			x.Unrestorable = cmp.Or(x.Unrestorable, NotListed)
+			x.Unrestorable = cmp.Or(x.Unrestorable, api.BackupsNotListed)
 		}
 		if st.Admitted || st.Diverged != nil {
 			x.Diverged = st.Diverged

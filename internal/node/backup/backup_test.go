@@ -2,7 +2,6 @@ package backup
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -39,29 +38,5 @@ func TestBacklogIncludesSkippedTimelines(t *testing.T) {
 		if got := backlog(h, from, size); !slices.Equal(got, want) {
 			t.Errorf("from %s: got %v, want %v", from, got, want)
 		}
-	}
-}
-
-func TestWarnings(t *testing.T) {
-	for _, c := range []struct {
-		st         Status
-		zone, want string
-	}{
-		{Status{}, "", "no archive"},
-		{Status{Command: true}, "", ""},
-		{Status{URL: "u"}, "", ""},
-		{Status{URL: "u", Location: "FSN1"}, "fsn1-dc14", "same location"},
-		{Status{URL: "u", Location: "eu-west-1"}, "eu-west-1a", "same location"},
-		{Status{URL: "u", Location: "dc1"}, "dc12", ""},
-		{Status{URL: "u", Location: "fsn1", CopyURL: "v", CopyLocation: "hel1"}, "fsn1", ""},
-		{Status{URL: "u", Location: "fsn1", CopyURL: "v", CopyLocation: "fsn1"}, "fsn1", "same location"},
-	} {
-		got := strings.Join(Warnings(c.st, []Member{{"a", c.zone, &c.st}, {"down", "", nil}}), "\n")
-		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
-			t.Errorf("%+v: got %q", c, got)
-		}
-	}
-	if got := Warnings(Status{URL: "u"}, []Member{{Name: "b", Status: &Status{}}}); len(got) != 1 || !strings.Contains(got[0], "differs on b") {
-		t.Errorf("a member without the archive: %q", got)
 	}
 }

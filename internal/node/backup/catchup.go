@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -40,7 +41,7 @@ func (s *Service) ReadWAL(ctx context.Context, h xlog.History, from, to xlog.LSN
 
 // vouchesFor says why the WAL before to in the archive at url may not be the primary's. After a
 // revert to disk images, the archive has other WAL under the same names.
-func vouchesFor(primary Status, url string, to xlog.LSN) error {
+func vouchesFor(primary api.ArchiveStatus, url string, to xlog.LSN) error {
 	switch {
 	case primary.URL != url:
 		return fmt.Errorf("%w: the primary has another archive.url", ErrNotInArchive)

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -41,7 +42,7 @@ type commandWatcher struct {
 func (w *commandWatcher) check(ctx context.Context, state State) string {
 	if !w.Postgres.HasArchiveCommand() {
 		w.queuedFor = 0
-		w.share(func(x *Shared) { x.CommandLSN = 0 })
+		w.share(func(x *api.SharedArchiveStatus) { x.CommandLSN = 0 })
 		return ""
 	}
 	if state.stoppedPrimary(w.Self) {
@@ -118,7 +119,7 @@ func (w *commandWatcher) checkQueue(ctx context.Context, end xlog.LSN) error {
 			}
 		}
 	}
-	w.share(func(x *Shared) { x.CommandLSN = position })
+	w.share(func(x *api.SharedArchiveStatus) { x.CommandLSN = position })
 	if oldest != w.oldest {
 		w.oldest, w.since = oldest, time.Now()
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -55,8 +56,8 @@ func (s *Service) markInUse(urls ...string) {
 	}
 }
 
-// uses reports whether the member knows the archive at url to exist. Release daba46d has only the positions.
-func (st Status) uses(url string) bool {
+// usesArchive reports whether the member knows the archive at url to exist. Release daba46d has only the positions.
+func usesArchive(st api.ArchiveStatus, url string) bool {
 	return st.URL == url && (st.InUse || st.ArchivedLSN != 0) || st.CopyURL == url && (st.CopyInUse || !st.LastCopy.IsZero())
 }
 
@@ -65,9 +66,9 @@ func (t *term) mayStart(o archive.Options) func(context.Context) error {
 	s, url := t.service, clusterURL(o.URL, t.service.Cluster)
 	return func(ctx context.Context) error {
 		others := slices.DeleteFunc(slices.Clone(s.State().ClusterState.Nodes), func(n cluster.Node) bool { return n.ID == s.Self || n.Witness || n.Reader })
-		inUse := s.Status().uses(url) || slices.ContainsFunc(others, func(n cluster.Node) bool {
+		inUse := usesArchive(s.Status(), url) || slices.ContainsFunc(others, func(n cluster.Node) bool {
 			theirs, _ := s.statusOf(ctx, n.ID)
-			return theirs.uses(url)
+			return usesArchive(theirs, url)
 		})
 		if !inUse {
 			return nil
@@ -161,7 +162,7 @@ func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
 		w.timeline == state.ClusterState.Timeline && time.Now().Before(w.next) {
 		return w.text
 	}
-	sees, err := w.sees(ctx, s, state, primary.Status)
+	sees, err := w.sees(ctx, s, state, primary.ArchiveStatus)
 	w.timeline, w.next = state.ClusterState.Timeline, time.Now().Add(min(auditRetry, c.policy.CheckEvery))
 	switch w.failures++; {
 	case sees:
@@ -175,7 +176,7 @@ func (w *sharingWatcher) check(ctx context.Context, s *Service) string {
 	return w.text
 }
 
-func (w *sharingWatcher) sees(ctx context.Context, s *Service, state State, primary Status) (_ bool, err error) {
+func (w *sharingWatcher) sees(ctx context.Context, s *Service, state State, primary api.ArchiveStatus) (_ bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*lookTimeout)
 	defer cancel()
 	if w.archive == nil {

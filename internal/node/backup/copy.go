@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // keepCopy updates archive.copy_to every interval and after each backup.
@@ -45,7 +46,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 			continue
 		}
 		t.report(alarm.ArchiveCopyFailing, nil)
-		t.share(func(x *Shared) { x.LastCopy = began })
+		t.share(func(x *api.SharedArchiveStatus) { x.LastCopy = began })
 		if newest != prunedAfter {
 			prunedAfter = newest
 			t.prune(ctx, dst, mirror.Catalog, archive.Retention{Verified: copied.Verified})
@@ -59,7 +60,7 @@ func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship
 // joined with an outdated node.yaml must not delete backups when it becomes the primary.
 func (s *Service) memberKeepingMore(ctx context.Context) cluster.NodeID {
 	for _, n := range s.State().ClusterState.Nodes {
-		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.keepsMore(s.Status()) {
+		if theirs, err := s.statusOf(ctx, n.ID); err == nil && theirs.KeepsMore(s.Status()) {
 			return n.ID
 		}
 	}

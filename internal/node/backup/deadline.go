@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // A job may take as long as its size requires, but it must keep moving.
@@ -108,13 +109,13 @@ func (t *term) runOn(ctx context.Context, node cluster.NodeID, req Request) (Res
 }
 
 // follow watches a member's job until ctx ends, or returns why the job must be given up.
-func (t *term) follow(ctx context.Context, node cluster.NodeID, op Op) error {
+func (t *term) follow(ctx context.Context, node cluster.NodeID, op api.BackupOp) error {
 	kind, limit := alarm.BackupVerifyFailed, stallLimit(t.settings.policy.VerifyEvery)
 	if op == OpBackup {
 		kind, limit = alarm.BackupFailed, stallLimit(t.settings.policy.BackupEvery)
 		defer t.requests.setJob(nil)
 	}
-	var last Job
+	var last api.BackupJob
 	for heard, moved := time.Now(), time.Now(); wait(ctx, tickInterval/2, nil); {
 		st, err := t.service.statusOf(ctx, node)
 		if err != nil && time.Since(heard) > workerSilence {
@@ -123,11 +124,11 @@ func (t *term) follow(ctx context.Context, node cluster.NodeID, op Op) error {
 			continue
 		}
 		heard = time.Now()
-		job := st.running(op)
+		job := runningJob(st, op)
 		if op == OpBackup {
 			t.requests.setJob(job)
 		}
-		if job != nil && job.movedSince(last) {
+		if job != nil && movedSince(*job, last) {
 			last, moved = *job, heard
 			t.noteProgress(kind)
 		} else if heard.Sub(moved) > limit {

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func TestOverdue(t *testing.T) {
@@ -37,12 +38,16 @@ func TestOverdue(t *testing.T) {
 // A member runs a verification of three hours. Its call returns only then, whatever happens to its context.
 func TestAJobEndsOnlyWhenItStandsStill(t *testing.T) {
 	for name, c := range map[string]struct {
-		job  func(elapsed time.Duration) Job
+		job  func(elapsed time.Duration) api.BackupJob
 		want time.Duration
 	}{
-		"reports progress":   {func(d time.Duration) Job { return Job{Progress: archive.Progress{Done: int64(d / time.Minute)}} }, 3 * time.Hour},
-		"its programs read":  {func(d time.Duration) Job { return Job{ProgramsMB: int64(d / time.Minute)} }, 3 * time.Hour},
-		"stops after a time": {func(d time.Duration) Job { return Job{ProgramsMB: int64(min(d, time.Hour) / time.Minute)} }, time.Hour + maxStall},
+		"reports progress": {func(d time.Duration) api.BackupJob {
+			return api.BackupJob{Progress: archive.Progress{Done: int64(d / time.Minute)}}
+		}, 3 * time.Hour},
+		"its programs read": {func(d time.Duration) api.BackupJob { return api.BackupJob{ProgramsMB: int64(d / time.Minute)} }, 3 * time.Hour},
+		"stops after a time": {func(d time.Duration) api.BackupJob {
+			return api.BackupJob{ProgramsMB: int64(min(d, time.Hour) / time.Minute)}
+		}, time.Hour + maxStall},
 	} {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
@@ -53,7 +58,7 @@ func TestAJobEndsOnlyWhenItStandsStill(t *testing.T) {
 				}
 				job := c.job(time.Since(began))
 				job.Op = OpVerify
-				return Response{Status: Status{Job: &Job{Op: OpBackup, ProgramsMB: int64(time.Since(began))}, Verifying: &job}}, nil
+				return Response{Status: api.ArchiveStatus{Job: &api.BackupJob{Op: OpBackup, ProgramsMB: int64(time.Since(began))}, Verifying: &job}}, nil
 			}
 			s := New(Options{StateDir: dir, Send: send, Log: slog.New(slog.DiscardHandler)}, config.Archive{VerifyEvery: "7d"})
 			_, err := newTerm(t.Context(), s, s.settings, cluster.ClusterState{}).runOn(t.Context(), "b", Request{Op: OpVerify})

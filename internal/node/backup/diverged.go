@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // A cluster whose hosts came from images may have another history than its archive. Every member
@@ -20,29 +21,29 @@ type divergedFile struct {
 	URL         string              `json:"url"` // URL/CLUSTER
 	Divergence  *archive.Divergence `json:"divergence,omitempty"`
 	LostCommits string              `json:"lost_commits,omitempty"`
-	LastLoss    *Loss               `json:"last_loss,omitempty"`
+	LastLoss    *api.ArchiveLoss    `json:"last_loss,omitempty"`
 	Reports     []archive.Report    `json:"damage_reports,omitempty"`
 }
 
 // ReadFindings returns what is wrong with the archive at url, as the member with this state
 // directory last knew it.
-func ReadFindings(stateDir, url string) Shared {
+func ReadFindings(stateDir, url string) api.SharedArchiveStatus {
 	f, _, _ := filesIn(stateDir).findings.Load() // the other members know too
 	if f.URL != url {
-		return Shared{}
+		return api.SharedArchiveStatus{}
 	}
-	return Shared{Diverged: f.Divergence, LostCommits: f.LostCommits, LastLoss: f.LastLoss, Reports: f.Reports}
+	return api.SharedArchiveStatus{Diverged: f.Divergence, LostCommits: f.LostCommits, LastLoss: f.LastLoss, Reports: f.Reports}
 }
 
 // saveFindings makes the file match st. saved is what it holds. A finding about an archive that
 // is no longer configured stays, in case that one is configured again.
-func (s *Service) saveFindings(st Status, saved *Status) {
+func (s *Service) saveFindings(st api.ArchiveStatus, saved *api.ArchiveStatus) {
 	if saved.URL != st.URL {
-		*saved = Status{URL: st.URL, Shared: ReadFindings(s.StateDir, st.URL)}
+		*saved = api.ArchiveStatus{URL: st.URL, SharedArchiveStatus: ReadFindings(s.StateDir, st.URL)}
 	}
 	was, is := saved.Diverged, st.Diverged
 	if saved.LostCommits == st.LostCommits && (was == nil) == (is == nil) && (is == nil || was.Rival == is.Rival) &&
-		saved.LastLoss.time().Equal(st.LastLoss.time()) && slices.Equal(saved.Reports, st.Reports) {
+		lossTime(saved.LastLoss).Equal(lossTime(st.LastLoss)) && slices.Equal(saved.Reports, st.Reports) {
 		return
 	}
 	if s.files.findings.Keep(divergedFile{fileFormat, st.URL, is, st.LostCommits, st.LastLoss, st.Reports}, s.Log) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
@@ -32,7 +33,7 @@ const listWait = 30 * time.Second
 func jobCPUs() int { return min(max(runtime.NumCPU()/2, 2), 4) }
 
 // slotOf returns where the job of this kind is noted. A verification runs beside any other job.
-func (s *Service) slotOf(op Op) **Job {
+func (s *Service) slotOf(op api.BackupOp) **api.BackupJob {
 	if op == OpVerify {
 		return &s.verifying
 	}
@@ -40,15 +41,15 @@ func (s *Service) slotOf(op Op) **Job {
 }
 
 // beginJob marks this node as busy until done is called.
-func (s *Service) beginJob(op Op) (progress archive.ProgressFunc, done func(), err error) {
+func (s *Service) beginJob(op api.BackupOp) (progress archive.ProgressFunc, done func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	slot := s.slotOf(op)
 	if *slot != nil {
 		return nil, nil, fmt.Errorf("%s is still running a %s job", s.Self, (*slot).Op)
 	}
-	*slot = &Job{Op: op, Node: s.Self, Progress: archive.Progress{Phase: "starting"}}
-	progress = func(p archive.Progress) { s.updateJob(op, func(j *Job) { j.Progress = p }) }
+	*slot = &api.BackupJob{Op: op, Node: s.Self, Progress: archive.Progress{Phase: "starting"}}
+	progress = func(p archive.Progress) { s.updateJob(op, func(j *api.BackupJob) { j.Progress = p }) }
 	return progress.Timed(time.Now), func() {
 		s.mu.Lock()
 		*slot = nil
@@ -57,7 +58,7 @@ func (s *Service) beginJob(op Op) (progress archive.ProgressFunc, done func(), e
 	}, nil
 }
 
-func (s *Service) updateJob(op Op, change func(*Job)) {
+func (s *Service) updateJob(op api.BackupOp, change func(*api.BackupJob)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if slot := s.slotOf(op); *slot != nil {

@@ -9,26 +9,17 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
-
-// Loss records that objects in the archive were deleted or changed. A repair can end the alarm
-// within seconds, but it does not bring back earlier restore points, or remove the cause.
-type Loss struct {
-	At       time.Time `json:"at"`
-	Text     string    `json:"text"`
-	Repaired bool      `json:"repaired,omitempty"` // all that was found missing was uploaded again
-}
 
 const (
 	// Findings this close together are one loss.
 	sameLoss   = time.Minute
 	sameRepair = 15 * time.Minute
-	// lossShownFor is how long status warns of a loss.
-	lossShownFor = 24 * time.Hour
 )
 
-// then returns the loss to keep after another finding. l may be nil.
-func (l *Loss) then(next Loss) *Loss {
+// nextLoss returns the loss to keep after another finding. l may be nil.
+func nextLoss(l *api.ArchiveLoss, next api.ArchiveLoss) *api.ArchiveLoss {
 	switch {
 	case l == nil:
 	case next.Repaired && next.At.Sub(l.At) < sameRepair, !l.Repaired && next.At.Sub(l.At) < sameLoss:
@@ -37,25 +28,19 @@ func (l *Loss) then(next Loss) *Loss {
 	return &next
 }
 
-// time returns zero for nil.
-func (l *Loss) time() time.Time {
+// lossTime returns zero for nil.
+func lossTime(l *api.ArchiveLoss) time.Time {
 	if l == nil {
 		return time.Time{}
 	}
 	return l.At
 }
 
-func (l *Loss) warning() string {
-	text := fmt.Sprintf("at %s, %s", l.At.UTC().Format("Jan 2 15:04:05 MST"), l.Text)
-	if !l.Repaired {
-		text += ". Earlier restore points may be gone: see `holdfast backup list`"
-	}
-	return text + ". Find out what deletes or changes the archive's objects"
-}
-
 func (t *term) noteLoss(text string, repaired bool) {
 	if text != "" {
-		t.share(func(x *Shared) { x.LastLoss = x.LastLoss.then(Loss{time.Now(), text, repaired}) })
+		t.share(func(x *api.SharedArchiveStatus) {
+			x.LastLoss = nextLoss(x.LastLoss, api.ArchiveLoss{time.Now(), text, repaired})
+		})
 	}
 }
 
@@ -84,7 +69,7 @@ func (s *Service) reportDamage(ctx context.Context, err error) {
 // noteDamage has the audits of this primary and of its successors read a reported object.
 func (t *term) noteDamage(damage *archive.DamageError) {
 	t.noteLoss(fmt.Sprintf("the archive was found damaged: %v", damage), false)
-	t.share(func(x *Shared) {
+	t.share(func(x *api.SharedArchiveStatus) {
 		others := slices.DeleteFunc(slices.Clone(x.Reports), func(r archive.Report) bool { return r.Key == damage.Key })
 		others = append(others, archive.Report{Key: damage.Key, AtUnix: time.Now().Unix()})
 		x.Reports = others[max(0, len(others)-keptReports):]
@@ -115,13 +100,13 @@ func auditLoss(before verdict, found archive.Audit) (text string, repaired bool)
 
 // catalogLoss describes what c lacks of an earlier listing, or returns "". Audits cover only the
 // newest backup. pruned has the IDs of the backups that were deleted on purpose.
-func catalogLoss(before *Overview, was, is Summary, c *archive.Catalog, pruned []string) string {
+func catalogLoss(before *api.BackupOverview, was, is api.BackupSummary, c *archive.Catalog, pruned []string) string {
 	if before == nil {
-		before = &Overview{}
+		before = &api.BackupOverview{}
 	}
-	gone := slices.DeleteFunc(before.goneFrom(c), func(id string) bool { return slices.Contains(pruned, id) })
+	gone := slices.DeleteFunc(goneFrom(before, c), func(id string) bool { return slices.Contains(pruned, id) })
 	for _, b := range c.Backups {
-		if b.Damage != nil && slices.ContainsFunc(before.Backups, func(l Listed) bool { return l.ID == b.ID && l.Restorable }) {
+		if b.Damage != nil && slices.ContainsFunc(before.Backups, func(l api.ListedBackup) bool { return l.ID == b.ID && l.Restorable }) {
 			return fmt.Sprintf("backup %s was found damaged: %v", b.ID, b.Damage)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func TestAuditLoss(t *testing.T) {
@@ -31,16 +32,16 @@ func TestAuditLoss(t *testing.T) {
 }
 
 func TestCatalogLoss(t *testing.T) {
-	listed, was := &Overview{Backups: []Listed{{ID: "1", Restorable: true}}}, Summary{Backups: 2, LastBackupID: "2", LastBackup: time.Now()}
+	listed, was := &api.BackupOverview{Backups: []api.ListedBackup{{ID: "1", Restorable: true}}}, api.BackupSummary{Backups: 2, LastBackupID: "2", LastBackup: time.Now()}
 	var old archive.Backup
 	old.ID, old.Damage = "1", &archive.DamageError{}
 	if catalogLoss(listed, was, was, &archive.Catalog{Backups: []archive.Backup{old}}, nil) == "" {
 		t.Error("damage to an older backup is no loss")
 	}
-	if catalogLoss(listed, was, Summary{}, &archive.Catalog{}, []string{"1"}) == "" {
+	if catalogLoss(listed, was, api.BackupSummary{}, &archive.Catalog{}, []string{"1"}) == "" {
 		t.Error("a deleted newest backup is no loss")
 	}
-	later := Summary{Backups: 1, LastBackup: was.LastBackup.Add(time.Hour)}
+	later := api.BackupSummary{Backups: 1, LastBackup: was.LastBackup.Add(time.Hour)}
 	if catalogLoss(listed, was, later, &archive.Catalog{}, []string{"0"}) == "" {
 		t.Error("a deleted older backup is no loss")
 	}
@@ -51,18 +52,18 @@ func TestCatalogLoss(t *testing.T) {
 
 func TestOneLossIsOneEvent(t *testing.T) {
 	now := time.Now()
-	repair := &Loss{At: now, Repaired: true}
-	loss := repair.then(Loss{At: now.Add(time.Second)})
-	if loss == repair || loss.then(Loss{At: now.Add(2 * time.Second)}) != loss || loss.then(Loss{At: now.Add(2 * sameLoss)}) == loss {
+	repair := &api.ArchiveLoss{At: now, Repaired: true}
+	loss := nextLoss(repair, api.ArchiveLoss{At: now.Add(time.Second)})
+	if loss == repair || nextLoss(loss, api.ArchiveLoss{At: now.Add(2 * time.Second)}) != loss || nextLoss(loss, api.ArchiveLoss{At: now.Add(2 * sameLoss)}) == loss {
 		t.Error("only a worse or a later finding is a new loss")
 	}
 }
 
 func TestLossOutlastsARestart(t *testing.T) {
 	s := serviceIn(t.TempDir())
-	st := Status{URL: "file:///archive", Shared: Shared{LastLoss: &Loss{At: time.Now(), Text: "gone"}, Reports: []archive.Report{{Key: "key"}}}}
-	s.saveFindings(st, &Status{})
-	if got := ReadFindings(s.StateDir, st.URL); !got.LastLoss.time().Equal(st.LastLoss.At) || len(got.Reports) != 1 {
+	st := api.ArchiveStatus{URL: "file:///archive", SharedArchiveStatus: api.SharedArchiveStatus{LastLoss: &api.ArchiveLoss{At: time.Now(), Text: "gone"}, Reports: []archive.Report{{Key: "key"}}}}
+	s.saveFindings(st, &api.ArchiveStatus{})
+	if got := ReadFindings(s.StateDir, st.URL); !lossTime(got.LastLoss).Equal(st.LastLoss.At) || len(got.Reports) != 1 {
 		t.Errorf("read %+v", got)
 	}
 }

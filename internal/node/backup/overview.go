@@ -2,47 +2,27 @@ package backup
 
 import (
 	"slices"
-	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
-
-// Overview is the archive as the primary last listed it.
-type Overview struct {
-	Ranges  []Span   `json:"ranges"`
-	Backups []Listed `json:"backups"` // the newest maxListed, oldest first
-}
-
-// Span is a period in which every point can be restored.
-type Span struct {
-	From time.Time `json:"from"`
-	To   time.Time `json:"to"`
-}
-
-// Listed is one backup of an Overview.
-type Listed struct {
-	ID         string    `json:"id"`
-	Finished   time.Time `json:"finished"`
-	Restorable bool      `json:"restorable"` // and not in doubt
-	Verified   bool      `json:"verified,omitempty"`
-}
 
 const maxListed = 60
 
-func overviewOf(c *archive.Catalog) *Overview {
-	o := &Overview{}
+func overviewOf(c *archive.Catalog) *api.BackupOverview {
+	o := &api.BackupOverview{}
 	for _, r := range c.Ranges() {
-		o.Ranges = append(o.Ranges, Span{r.From, r.To})
+		o.Ranges = append(o.Ranges, api.RestorableSpan{r.From, r.To})
 	}
 	for _, b := range c.Backups[max(0, len(c.Backups)-maxListed):] {
 		v := b.Verification
-		o.Backups = append(o.Backups, Listed{b.ID, b.EndTime, c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), v != nil && v.OK})
+		o.Backups = append(o.Backups, api.ListedBackup{b.ID, b.EndTime, c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), v != nil && v.OK})
 	}
 	return o
 }
 
 // summarize also returns the newest restorable backup and the latest verification that still counts. It leaves NextBackup unset.
-func summarize(c *archive.Catalog) (sum Summary, newest archive.Backup, latest archive.Verification) {
+func summarize(c *archive.Catalog) (sum api.BackupSummary, newest archive.Backup, latest archive.Verification) {
 	sum.Gaps = len(c.Gaps())
 	for _, b := range c.Backups {
 		if c.Restorable(b) {
@@ -63,7 +43,7 @@ func summarize(c *archive.Catalog) (sum Summary, newest archive.Backup, latest a
 }
 
 // goneFrom returns the IDs of the restorable backups that a later listing lacks. o may be nil.
-func (o *Overview) goneFrom(c *archive.Catalog) (ids []string) {
+func goneFrom(o *api.BackupOverview, c *archive.Catalog) (ids []string) {
 	if o == nil {
 		return nil
 	}
@@ -76,7 +56,7 @@ func (o *Overview) goneFrom(c *archive.Catalog) (ids []string) {
 }
 
 // Overview returns nil unless this member archives. It does no I/O.
-func (s *Service) Overview() *Overview {
+func (s *Service) Overview() *api.BackupOverview {
 	if c, t := s.current(); t != nil && t.settings == c {
 		return t.overview.Load()
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -29,12 +30,12 @@ func TestReleasedArchivesInUse(t *testing.T) {
 const releasedURL = "s3://backups/orders"
 
 // releasedFindings has a value in every field that a member stores about its archive.
-func releasedFindings() (Shared, []archive.ColdStart) {
+func releasedFindings() (api.SharedArchiveStatus, []archive.ColdStart) {
 	at := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	return Shared{
+	return api.SharedArchiveStatus{
 		Diverged:    &archive.Divergence{Tip: archive.Tip{Timeline: 2, End: 0x3000148, LastCommit: at}, Rival: true},
 		LostCommits: "the archive has commits that the cluster has lost",
-		LastLoss:    &Loss{At: at, Text: "a segment is missing", Repaired: true},
+		LastLoss:    &api.ArchiveLoss{At: at, Text: "a segment is missing", Repaired: true},
 		Reports:     []archive.Report{{Key: "wals/0000000200000000/000000020000000000000003.gz", AtUnix: at.Unix()}},
 	}, []archive.ColdStart{{Timeline: 2, End: 0x2000100, Commit: at}}
 }
@@ -48,7 +49,7 @@ func TestRecordArchiveFindings(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := serviceIn(t.TempDir())
 	findings, starts := releasedFindings()
-	s.saveFindings(Status{URL: releasedURL, Shared: findings}, &Status{})
+	s.saveFindings(api.ArchiveStatus{URL: releasedURL, SharedArchiveStatus: findings}, &api.ArchiveStatus{})
 	s.saveStarts(starts)
 	s.hashSecret() // random, and used for no archive
 	released.RecordDir(t, "archive-findings", s.StateDir, func(string) bool { return true })

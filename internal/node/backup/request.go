@@ -11,38 +11,36 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Path is where agents accept a Request, from peers and on the admin socket.
 const Path = "/backup"
 
-// Op is the kind of a request. The values travel between agents.
-type Op string
-
 const (
-	OpStatus Op = "status"
-	OpLook   Op = "look" // is the cluster's archive at the URL?
+	OpStatus api.BackupOp = "status"
+	OpLook   api.BackupOp = "look" // is the cluster's archive at the URL?
 
 	// For the primary.
-	OpCreate    Op = "create" // ask for a backup or, with a ticket, for its outcome
-	OpSwitch    Op = "switch-wal"
-	OpFlush     Op = "flush"
-	OpRefresh   Op = "refresh"    // list the archive again
-	OpDrain     Op = "drain"      // archive the last commit of a stopped primary
-	OpStartAnew Op = "start-anew" // allow a new archive in place of a lost one
-	opDamaged   Op = "damaged"    // a member has read a corrupt object
+	OpCreate    api.BackupOp = "create" // ask for a backup or, with a ticket, for its outcome
+	OpSwitch    api.BackupOp = "switch-wal"
+	OpFlush     api.BackupOp = "flush"
+	OpRefresh   api.BackupOp = "refresh"    // list the archive again
+	OpDrain     api.BackupOp = "drain"      // archive the last commit of a stopped primary
+	OpStartAnew api.BackupOp = "start-anew" // allow a new archive in place of a lost one
+	opDamaged   api.BackupOp = "damaged"    // a member has read a corrupt object
 
 	// Jobs. The response comes when the job ends.
-	OpBackup Op = "backup"
-	OpVerify Op = "verify"
-	opSeed   Op = "seed"
+	OpBackup api.BackupOp = "backup"
+	OpVerify api.BackupOp = "verify"
+	opSeed   api.BackupOp = "seed"
 )
 
 // Request is a message to a member's service.
 type Request struct {
-	Op     Op     `json:"op"`
-	Ticket string `json:"ticket,omitempty"`
+	Op     api.BackupOp `json:"op"`
+	Ticket string       `json:"ticket,omitempty"`
 	// Incremental applies to OpCreate and OpBackup. Earlier versions ignore it and take a full backup.
 	Incremental bool `json:"incremental,omitempty"`
 
@@ -57,10 +55,10 @@ type Request struct {
 // Response answers a Request.
 type Response struct {
 	Error        string                `json:"error,omitempty"`
-	Status       Status                `json:"status,omitzero"`
+	Status       api.ArchiveStatus     `json:"status,omitzero"`
 	Ticket       string                `json:"ticket,omitempty"`
 	Found        bool                  `json:"found,omitempty"` // answers OpLook
-	Job          *Job                  `json:"job,omitempty"`   // what a ticket waits for
+	Job          *api.BackupJob        `json:"job,omitempty"`   // what a ticket waits for
 	Node         cluster.NodeID        `json:"node,omitempty"`  // ran the job
 	Backup       *archive.Backup       `json:"backup,omitempty"`
 	Verification *archive.Verification `json:"verification,omitempty"`
@@ -121,7 +119,7 @@ func (s *Service) call(ctx context.Context, node cluster.NodeID, req Request) (R
 	return out, err
 }
 
-func (s *Service) statusOf(ctx context.Context, node cluster.NodeID) (Status, error) {
+func (s *Service) statusOf(ctx context.Context, node cluster.NodeID) (api.ArchiveStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	out, err := s.call(ctx, node, Request{Op: OpStatus})
@@ -139,7 +137,7 @@ type requestQueue struct {
 	pending     []string
 	incremental []string // those of pending that need no full backup
 	outcomes    []Response
-	job         *Job
+	job         *api.BackupJob
 }
 
 // poll returns a ticket's state. An empty ticket makes a new request.
@@ -187,7 +185,7 @@ func (q *requestQueue) finish(tickets []string, outcome Response) {
 	}
 }
 
-func (q *requestQueue) setJob(job *Job) {
+func (q *requestQueue) setJob(job *api.BackupJob) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.job = job

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -34,7 +35,7 @@ const retainTimeout = 30 * time.Second
 func (s *Service) retainWAL(ctx context.Context) {
 	builtIn, users := &slot{Service: s, name: archiveSlot}, &slot{Service: s, name: commandSlot}
 	command := &commandWatcher{Service: s, slot: users}
-	var saved Status
+	var saved api.ArchiveStatus
 	for tick(ctx, nil) {
 		ctx, cancel := context.WithTimeout(ctx, retainTimeout)
 		state := s.State()
@@ -68,10 +69,10 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 	if err != nil {
 		return
 	}
-	s.markInUse(slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool { return !theirs.uses(clusterURL(url, s.Cluster)) })...)
+	s.markInUse(slices.DeleteFunc([]string{c.URL, c.CopyTo.URL}, func(url string) bool { return !usesArchive(theirs, clusterURL(url, s.Cluster)) })...)
 	// A major upgrade gives the archive a new name, which the members learn one by one.
 	s.abandoned.Store(theirs.URL != own.URL && (own.InUse || own.ArchivedLSN != 0) && !state.ClusterState.Upgrade.Active())
-	s.share(func(x *Shared) {
+	s.share(func(x *api.SharedArchiveStatus) {
 		if s.settings != c {
 			return
 		} else if primary == s.Self {
@@ -80,7 +81,7 @@ func (s *Service) learnPositions(ctx context.Context, state State) {
 		}
 		command, copied := cmp.Or(theirs.CommandLSN, x.CommandLSN), x.LastCopy
 		if theirs.URL == own.URL && theirs.ArchivedLSN != 0 {
-			*x, s.coldSince = theirs.Shared, time.Time{}
+			*x, s.coldSince = theirs.SharedArchiveStatus, time.Time{}
 		} else if theirs.URL == own.URL && theirs.Diverged != nil {
 			x.Diverged = theirs.Diverged
 		}

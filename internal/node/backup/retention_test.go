@@ -28,8 +28,5 @@ func TestRetentionDiffers(t *testing.T) {
 		if got := a.memberKeepingMore(t.Context()); got != c.blockedBy {
 			t.Errorf("%+v: pruning is blocked by %q", c, got)
 		}
-		if got := Warnings(a.Status(), []Member{{Name: "b", Status: new(b.Status())}}); (got == nil) != (c.primary == c.standby) {
-			t.Errorf("%+v: warnings %q", c, got)
-		}
 	}
 }

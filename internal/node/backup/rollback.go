@@ -12,32 +12,22 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // This file has what a rollback needs of the archive.
 
-// FailureKind classifies the error of a restore for another process. The values travel between agents.
-type FailureKind string
-
-// The kinds. Any other error has none.
-const (
-	FailureDamage  FailureKind = "damage"  // of the archive
-	FailureInvalid FailureKind = "invalid" // the target or the key
-	FailureNoSpace FailureKind = "no-space"
-	FailureOutage  FailureKind = "outage" // any other error of a worker
-)
-
 // RestoreError is a failed restore in a worker.
 type RestoreError struct {
-	Kind FailureKind
+	Kind api.FailureKind
 	Text string
 }
 
 func (e *RestoreError) Error() string { return e.Text }
 
 // KindOf classifies an error.
-func KindOf(err error) FailureKind {
+func KindOf(err error) api.FailureKind {
 	is := func(targets ...error) bool {
 		return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 	}
@@ -45,11 +35,11 @@ func KindOf(err error) FailureKind {
 	case ok:
 		return failed.Kind
 	case archive.IsDamage(err), is(restore.ErrRecovery):
-		return FailureDamage
+		return api.FailureDamage
 	case is(restore.ErrUnreachable, restore.ErrInvalid, archive.ErrNoBackup, archive.ErrEncrypted, bucket.ErrDenied):
-		return FailureInvalid
+		return api.FailureInvalid
 	case is(restore.ErrNoSpace):
-		return FailureNoSpace
+		return api.FailureNoSpace
 	}
 	return ""
 }
@@ -90,7 +80,7 @@ func (s *Service) restoreInWorker(ctx context.Context, o RestoreOrder, progress 
 		return r, context.Cause(ctx)
 	}
 	if r.Error != "" {
-		err = &RestoreError{cmp.Or(r.Kind, FailureOutage), r.Error}
+		err = &RestoreError{cmp.Or(r.Kind, api.FailureOutage), r.Error}
 	}
 	return r, err
 }

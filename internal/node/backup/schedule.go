@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -117,8 +118,8 @@ func (sc *scheduler) needsFullBackup() bool {
 
 // backupIsDue needs no catalog: it uses what this primary or an earlier one last read.
 func (sc *scheduler) backupIsDue() bool {
-	var last Summary
-	sc.service.share(func(x *Shared) { last = x.Summary })
+	var last api.BackupSummary
+	sc.service.share(func(x *api.SharedArchiveStatus) { last = x.BackupSummary })
 	return last.Backups == 0 || sc.needsFullBackup() || !last.NextBackup.IsZero() && time.Now().After(last.NextBackup)
 }
 
@@ -152,7 +153,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		err = sc.markSuspects(ctx, c)
 	}
 	var pruned []string
-	if err == nil && len(sc.overview.Load().goneFrom(c)) > 0 {
+	if err == nil && len(goneFrom(sc.overview.Load(), c)) > 0 {
 		pruned, err = sc.archive.Pruned(ctx)
 	}
 	sc.loadRetry.record(err != nil)
@@ -168,7 +169,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		sc.report(alarm.BackupFailed, nil)
 	}
 	sc.noteFailedBackups(c)
-	listed, was := sc.overview.Swap(overviewOf(c)), sc.service.Status().Summary
+	listed, was := sc.overview.Swap(overviewOf(c)), sc.service.Status().BackupSummary
 	gaps := c.Gaps()
 	sc.hasGaps = len(gaps) > 0
 	sum, newest, latest := summarize(c)
@@ -178,8 +179,8 @@ func (sc *scheduler) load(ctx context.Context) {
 	}
 	sc.report(alarm.BackupIncomplete, skippedError(sum.LastBackupID, newest.Skipped))
 	sc.noteLoss(catalogLoss(listed, was, sum, c, pruned), false)
-	sc.share(func(x *Shared) {
-		x.Summary, x.LostCommits = sum, ""
+	sc.share(func(x *api.SharedArchiveStatus) {
+		x.BackupSummary, x.LostCommits = sum, ""
 		if err := c.LostError(); err != nil {
 			x.LostCommits = err.Error()
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // Each case runs the schedule for 15 backups. A backup begins a minute after it is due.
@@ -60,20 +61,20 @@ func TestBucketErrorsFailOnlyABackupThatIsDue(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tomorrow := Summary{Backups: 1, NextBackup: time.Now().Add(24 * time.Hour)}
+	tomorrow := api.BackupSummary{Backups: 1, NextBackup: time.Now().Add(24 * time.Hour)}
 	for name, c := range map[string]struct {
-		known    Summary
+		known    api.BackupSummary
 		failures int
 		alarm    bool
 	}{
 		"due tomorrow":        {tomorrow, 3, false},
-		"no schedule":         {Summary{Backups: 1}, 3, false},
-		"due":                 {Summary{Backups: 1, NextBackup: time.Now()}, 1, true},
-		"no backup yet":       {Summary{}, 1, true},
+		"no schedule":         {api.BackupSummary{Backups: 1}, 3, false},
+		"due":                 {api.BackupSummary{Backups: 1, NextBackup: time.Now()}, 1, true},
+		"no backup yet":       {api.BackupSummary{}, 1, true},
 		"errors that persist": {tomorrow, 9, true},
 	} {
 		s := New(Options{StateDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}, config.Archive{})
-		s.shared.Summary = c.known
+		s.shared.BackupSummary = c.known
 		sc := &scheduler{term: newTerm(t.Context(), s, s.settings, cluster.ClusterState{}), archive: unmounted}
 		for range c.failures {
 			sc.load(t.Context())

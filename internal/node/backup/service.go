@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -74,7 +74,7 @@ type Options struct {
 	// AwaitZeroed waits for those comparisons. It may be nil.
 	AwaitZeroed func(context.Context)
 	// Doubts returns when each member that answers last had, or may have had, a damaged page.
-	Doubts func(context.Context) map[cluster.NodeID]pagecheck.Period
+	Doubts func(context.Context) map[cluster.NodeID]api.DamagePeriod
 }
 
 // Service runs on every member that holds data. Its methods are safe for concurrent use.
@@ -90,10 +90,10 @@ type Service struct {
 	mu        sync.Mutex
 	settings  *settings // replaced, never changed
 	term      *term     // nil unless this node archives
-	shared    Shared
-	job       *Job     // a backup or a seed on this node; replaced, never changed
-	verifying *Job     // likewise
-	inUse     []string // see markInUse
+	shared    api.SharedArchiveStatus
+	job       *api.BackupJob // a backup or a seed on this node; replaced, never changed
+	verifying *api.BackupJob // likewise
+	inUse     []string       // see markInUse
 	primary   primaryStatus
 	heard     time.Time // when another member last said that it archives
 	active    time.Time // when any member last did
@@ -107,7 +107,7 @@ type Service struct {
 
 // primaryStatus is a standby's latest copy of the primary's status.
 type primaryStatus struct {
-	Status
+	api.ArchiveStatus
 	timeline cluster.Timeline
 }
 
@@ -183,7 +183,7 @@ func (s *Service) current() (*settings, *term) {
 }
 
 // share changes what the primary tells the other members. change runs with s.mu held.
-func (s *Service) share(change func(*Shared)) {
+func (s *Service) share(change func(*api.SharedArchiveStatus)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.shared)

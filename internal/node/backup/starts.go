@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // Every member remembers the cluster's latest cold starts. See archive.ColdStart.
@@ -30,7 +31,7 @@ func (s *Service) starts() []archive.ColdStart {
 
 // noteStart keeps the first commit since this agent started, unless it has followed another primary.
 func (s *Service) noteStart(start archive.ColdStart) {
-	s.share(func(x *Shared) {
+	s.share(func(x *api.SharedArchiveStatus) {
 		if !s.coldSince.IsZero() && start.Commit.After(s.coldSince) {
 			x.Starts = append(slices.Clone(x.Starts[max(0, len(x.Starts)-maxStarts+1):]), start)
 			s.coldSince = time.Time{}

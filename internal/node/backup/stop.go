@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -75,7 +76,7 @@ func (s *Service) awaitStandbys(ctx context.Context) {
 func (t *term) listBackups(ctx context.Context, a *archive.Archive) {
 	for delay := time.Duration(0); t.service.Status().Backups == 0 && wait(ctx, delay, nil); delay = auditRetry {
 		if c, err := new(archive.Tracker).Load(ctx, a); err == nil { // the audit reports a failure
-			t.share(func(x *Shared) { x.Summary, _, _ = summarize(c) })
+			t.share(func(x *api.SharedArchiveStatus) { x.BackupSummary, _, _ = summarize(c) })
 			return
 		}
 	}
@@ -95,14 +96,6 @@ func (s *Service) AwaitFirstUpload(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// Unarchived says which commits the archive may lack.
-func (x Shared) Unarchived() string {
-	if x.CompleteUntil.IsZero() {
-		return "the last commits are not known to be archived"
-	}
-	return "commits after " + x.CompleteUntil.Local().Format(archive.TimeFormat) + " are not archived"
 }
 
 // commandBacklog names the WAL that a user's archive_command left behind at a shutdown.
@@ -144,7 +137,7 @@ func retry(ctx context.Context, within time.Duration, try func() error) error {
 // ShipStopped uploads the rest of a stopped primary's WAL when no agent runs. last is the
 // archive's status before the agent ended. A synchronous standby may be promoted without the end
 // of that WAL, so the upload then stops at what the quorum was last seen to hold.
-func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last Status, mayFailOver bool) error {
+func ShipStopped(ctx context.Context, c *config.Node, owner string, epoch cluster.Epoch, last api.ArchiveStatus, mayFailOver bool) error {
 	a, openErr := archive.Open(ctx, archiveOptions(c.Archive), c.Cluster)
 	report, err := wal.Inspect(c.Postgres.Data, wal.Options{Sync: true})
 	end := xlog.LSN(report.End)

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -48,7 +49,7 @@ type term struct {
 	startAnew  atomic.Pointer[time.Time] // when a user allowed a new archive
 	stale      atomic.Bool               // a user has changed the archive
 	releasedAt atomic.Pointer[xlog.LSN]  // the archive's end when the slot gave up its WAL
-	overview   atomic.Pointer[Overview]
+	overview   atomic.Pointer[api.BackupOverview]
 
 	mu         sync.Mutex
 	shipper    *ship.Shipper // nil until the archive is open
@@ -170,7 +171,7 @@ func failure(st ship.Status, now time.Time) string {
 	return fmt.Sprintf("uploads are %s behind", st.Lag.Round(time.Second))
 }
 
-func (t *term) describe(out *Status) {
+func (t *term) describe(out *api.ArchiveStatus) {
 	st := t.shipping()
 	out.ArchivedLSN = cmp.Or(st.Archived, out.ArchivedLSN)
 	out.LagSeconds, out.StoredLSN, out.LastUpload, out.Error = new(st.Lag.Seconds()), st.Stored, st.LastUpload, failure(st, time.Now())
@@ -194,8 +195,8 @@ func (t *term) report(kind alarm.Kind, err error) {
 }
 
 // share is Service.share, unless the term has been replaced or its archive is no longer configured.
-func (t *term) share(change func(*Shared)) {
-	t.service.share(func(x *Shared) {
+func (t *term) share(change func(*api.SharedArchiveStatus)) {
+	t.service.share(func(x *api.SharedArchiveStatus) {
 		if t.service.term == t && t.service.settings == t.settings {
 			change(x)
 		}

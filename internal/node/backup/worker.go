@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
@@ -69,7 +70,7 @@ type result struct {
 	Response
 	Damaged bool // Postgres could not read its own files
 
-	Kind     FailureKind
+	Kind     api.FailureKind
 	Location restore.Location
 	Restored restore.Result
 	Limits   wal.Limits // of Restored
@@ -119,7 +120,7 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 func (s *Service) watchPrograms(ctx context.Context, worker int) {
 	for wait(ctx, 5*tickInterval, nil) {
 		moved := bytesMovedBelow(worker)
-		s.updateJob(OpVerify, func(j *Job) { j.ProgramsMB = moved >> 20 })
+		s.updateJob(OpVerify, func(j *api.BackupJob) { j.ProgramsMB = moved >> 20 })
 	}
 }
 

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/node/description"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
-	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 )
 
 // candidate is a setting of a restored cluster, or a rule if it has no name.

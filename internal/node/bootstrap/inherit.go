@@ -12,11 +12,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/description"
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
-	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 

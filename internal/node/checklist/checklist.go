@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 )
 
 // Facts is what the agents say.

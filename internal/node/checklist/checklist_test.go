@@ -9,7 +9,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 )
 
 func TestEachFaultIsNamed(t *testing.T) {
@@ -32,7 +31,7 @@ func TestEachFaultIsNamed(t *testing.T) {
 		"member-down":        func(f *Facts) { f.Status.Members[2].Answers = false },
 		"config-invalid":     func(f *Facts) { f.Status.Members[2].Alarms = alarm.Active{"config-invalid": "a typo"} },
 		"no-ping":            func(f *Facts) { f.Status.Members[0].Notify.Receivers = []notify.Receiver{{Channel: notify.ByEmail}} },
-		"disk-room":          func(f *Facts) { f.Status.Members[0].Disks = []diskusage.Volume{{Name: "data", Size: 100, Free: 40}} },
+		"disk-room":          func(f *Facts) { f.Status.Members[0].Disks = []api.Volume{{Name: "data", Size: 100, Free: 40}} },
 		"memory":             func(f *Facts) { f.Settings.Settings = nil },
 		"no-password":        func(f *Facts) { f.Settings.HBA = []string{"hostssl all all 10.0.0.0/24 trust"} },
 		"no-tls":             func(f *Facts) { f.Settings.HBA = []string{"host all all samenet ldap ldapbindpasswd=hunter2"} },

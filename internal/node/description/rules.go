@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 )
 
 // privateNetworks bound the network that is derived from a new host's address.

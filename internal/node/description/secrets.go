@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 )
 
 // No test can tell every secret from other text, so these err towards leaving a value out. That

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 const gb = 1 << 30
@@ -51,7 +52,7 @@ func TestForecast(t *testing.T) {
 			h = h.add(start.Add(at), used, wal)
 		}
 		tr := h.trend()
-		v, days := tr.forecast(Volume{Size: 100 * gb, Free: 100*gb - used}, wal), 0.0
+		v, days := tr.forecast(api.Volume{Size: 100 * gb, Free: 100*gb - used}, wal), 0.0
 		if v.DaysUntilFull != nil {
 			days = *v.DaysUntilFull
 		}
@@ -76,7 +77,7 @@ func TestHistorySurvivesRestarts(t *testing.T) {
 		if err := m.load(); (err != nil) != (hour == 0) {
 			t.Errorf("hour %d: load returned %v", hour, err)
 		}
-		m.update(start.Add(time.Duration(hour)*time.Hour), []measurement{{Volume: Volume{Name: "data", Size: 100 * gb, Free: freeGB*gb + reserve}}})
+		m.update(start.Add(time.Duration(hour)*time.Hour), []measurement{{Volume: api.Volume{Name: "data", Size: 100 * gb, Free: freeGB*gb + reserve}}})
 		return m
 	}
 	for hour := range int64(6) {

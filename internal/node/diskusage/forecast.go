@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 const (
@@ -24,20 +26,6 @@ const (
 	maxDays          = 3650
 	alarmSlack       = 1.1 // widens the limits of an active alarm, so that it does not flap
 )
-
-// Volume is the usage of one file system.
-type Volume struct {
-	Name string `json:"volume"` // the first that it holds of data, wal, tablespace-OID and state
-	Path string `json:"path"`
-	Size int64  `json:"size_bytes"` // without the blocks reserved for root
-	Free int64  `json:"free_bytes"`
-
-	Growth        *float64 `json:"growth_bytes_per_day,omitempty"` // nil without enough history
-	DaysUntilFull *float64 `json:"days_until_full,omitempty"`      // nil unless it fills within maxDays
-}
-
-// UsedPercent is what df reports.
-func (v Volume) UsedPercent() float64 { return 100 * float64(v.Size-v.Free) / float64(max(v.Size, 1)) }
 
 // sample summarizes one bucket. WAL is kept apart because it rises and falls with checkpoints.
 type sample struct {
@@ -90,7 +78,7 @@ func (h history) trend() (t trend) {
 }
 
 // forecast completes v. It leaves space for WAL, which is now wal bytes, to return to its peak.
-func (t trend) forecast(v Volume, wal int64) Volume {
+func (t trend) forecast(v api.Volume, wal int64) api.Volume {
 	if t.days == 0 {
 		return v
 	}
@@ -107,7 +95,7 @@ func (t trend) forecast(v Volume, wal int64) Volume {
 }
 
 // warning returns the alarm text for v, or "".
-func (t trend) warning(v Volume, active bool) string {
+func (t trend) warning(v api.Volume, active bool) string {
 	slack := 1.0
 	if active {
 		slack = alarmSlack

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 )
 
@@ -31,13 +32,13 @@ type storedHistory struct {
 type Monitor struct {
 	DataDir         string // empty on a witness
 	StateDir        string
-	Cloning         func() bool      // a clone is not growth
-	MeasureSavedWAL func() Directory // optional
+	Cloning         func() bool          // a clone is not growth
+	MeasureSavedWAL func() api.Directory // optional
 	Alarms          *alarm.Board
 	Log             *slog.Logger
 
-	volumes  atomic.Pointer[[]Volume]
-	savedWAL atomic.Pointer[Directory]
+	volumes  atomic.Pointer[[]api.Volume]
+	savedWAL atomic.Pointer[api.Directory]
 
 	// Only Run uses these.
 	histories map[string]history
@@ -47,28 +48,22 @@ type Monitor struct {
 }
 
 // Volumes returns the last measurement without waiting for a disk.
-func (m *Monitor) Volumes() []Volume {
+func (m *Monitor) Volumes() []api.Volume {
 	if m == nil || m.volumes.Load() == nil {
 		return nil
 	}
 	return *m.volumes.Load()
 }
 
-// Directory is a directory that takes up space.
-type Directory struct {
-	Path  string `json:"path"`
-	Bytes int64  `json:"bytes"`
-}
-
 // SavedWAL returns the last measurement without waiting for a disk. It is zero if no WAL is saved.
-func (m *Monitor) SavedWAL() Directory {
+func (m *Monitor) SavedWAL() api.Directory {
 	if m == nil {
-		return Directory{}
+		return api.Directory{}
 	}
 	if d := m.savedWAL.Load(); d != nil && d.Bytes > 0 {
 		return *d
 	}
-	return Directory{}
+	return api.Directory{}
 }
 
 // Run polls until ctx ends. It blocks while a disk hangs, so do not wait for it.
@@ -107,7 +102,7 @@ func (m *Monitor) file() *statefile.File[storedHistory] {
 
 func (m *Monitor) update(now time.Time, found []measurement) {
 	cloning, newBucket := m.Cloning(), !now.Truncate(bucket).Equal(m.bucket)
-	var volumes []Volume
+	var volumes []api.Volume
 	var warnings []string
 	for _, f := range found {
 		m.histories[f.Name] = m.histories[f.Name].add(now, f.Size-f.Free, f.wal)
@@ -135,7 +130,7 @@ func (m *Monitor) update(now time.Time, found []measurement) {
 }
 
 type measurement struct {
-	Volume
+	api.Volume
 	device uint64
 	wal    int64 // the size of pg_wal, if it is here
 
@@ -155,7 +150,7 @@ func (m *Monitor) measure() (found []measurement) {
 			return true
 		}
 		free, used := int64(space.Bavail)*space.Frsize, int64(space.Blocks-space.Bfree)*space.Frsize
-		found = append(found, measurement{Volume{Name: name, Path: path, Size: used + free, Free: free}, st.Dev, wal, space.Ffree < space.Files/20})
+		found = append(found, measurement{api.Volume{Name: name, Path: path, Size: used + free, Free: free}, st.Dev, wal, space.Ffree < space.Files/20})
 		return true
 	}
 	if m.DataDir != "" {

@@ -12,8 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 )
 
 // clock is how messages give a time.
@@ -190,7 +188,7 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 		o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return isBootstrap(s, answers, past, f) })
 	}
 	unread := archiveIsUnread(s, answers)
-	if unread || s.Archive.Unrestorable == backup.NotListed {
+	if unread || s.Archive.Unrestorable == api.BackupsNotListed {
 		o.Silent = append(o.Silent, string(alarm.ArchiveUnrestorable))
 	}
 	o.Faults = slices.DeleteFunc(o.Faults, func(f notify.Fault) bool { return unread && f.Kind == alarm.ArchiveUnrestorable })
@@ -220,13 +218,13 @@ func rolledBack(b *api.Rollback) notify.Fault {
 	return f
 }
 
-func damageGone(node string, damage pagecheck.Finding) notify.Fault {
+func damageGone(node string, damage api.PageFinding) notify.Fault {
 	f := newFault(alarm.DamageGone, node, node, fmt.Sprintf("%s had damage at %s, which is gone now: %s", node, damage.Found.UTC().Format(clock), damage))
 	f.Key, f.Event = fmt.Sprintf("%s/%d", f.Key, damage.Found.UnixMilli()), true
 	return f
 }
 
-func archiveLoss(l backup.Loss) notify.Fault {
+func archiveLoss(l api.ArchiveLoss) notify.Fault {
 	f := newFault(alarm.ArchiveDamaged, "", "", fmt.Sprintf("at %s, %s", l.At.UTC().Format(clock), l.Text))
 	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.ArchiveDamaged, l.At.UnixMilli()), true
 	if l.Repaired {

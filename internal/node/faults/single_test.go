@@ -11,9 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
-	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func oneNode() api.Status {
@@ -36,8 +34,8 @@ func TestWhatOneNodeTells(t *testing.T) {
 	now := time.Now()
 	closed := func(s *api.Status) { s.Open, s.Phase = false, cluster.PhaseOff }
 	damaged := func(age, lasted time.Duration) func(*api.Status) {
-		h := pagecheck.History{Found: 1, Latest: pagecheck.Finding{Found: now.Add(-age)}, Doubt: pagecheck.Period{Until: now.Add(lasted - age)}}
-		return func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{History: h} }
+		h := api.PageHistory{Found: 1, Latest: api.PageFinding{Found: now.Add(-age)}, Doubt: api.DamagePeriod{Until: now.Add(lasted - age)}}
+		return func(s *api.Status) { s.Members[0].Pages = &api.PageStatus{PageHistory: h} }
 	}
 	for name, c := range map[string]struct {
 		change  func(*api.Status)
@@ -52,12 +50,12 @@ func TestWhatOneNodeTells(t *testing.T) {
 		"starting for long":    {closed, 2 * time.Minute, false, alarm.NoWrites},
 		"down after its start": {closed, 30 * time.Second, true, alarm.NoWrites},
 		"fenced":               {func(s *api.Status) { closed(s); s.Members[0].Fenced = true }, 15 * time.Second, false, alarm.NoWrites},
-		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now} }, time.Minute, true, alarm.ArchiveDamaged},
+		"a repaired archive":   {func(s *api.Status) { s.Archive.LastLoss = &api.ArchiveLoss{At: now} }, time.Minute, true, alarm.ArchiveDamaged},
 		"brief damage":         {damaged(time.Minute, 5*time.Second), time.Hour, true, alarm.DamageGone},
 		"damage that was told": {damaged(10*time.Minute, 5*time.Minute), time.Hour, true, ""},
 		"old damage":           {damaged(2*eventAge, 5*time.Second), time.Hour, true, ""},
-		"no damage ever":       {func(s *api.Status) { s.Members[0].Pages = &pagecheck.Status{} }, time.Hour, true, ""},
-		"an old loss":          {func(s *api.Status) { s.Archive.LastLoss = &backup.Loss{At: now.Add(-2 * eventAge)} }, time.Hour, true, ""},
+		"no damage ever":       {func(s *api.Status) { s.Members[0].Pages = &api.PageStatus{} }, time.Hour, true, ""},
+		"an old loss":          {func(s *api.Status) { s.Archive.LastLoss = &api.ArchiveLoss{At: now.Add(-2 * eventAge)} }, time.Hour, true, ""},
 	} {
 		s, got := oneNode(), alarm.Kind("")
 		c.change(&s)
@@ -107,7 +105,7 @@ func TestUnreadArchiveIsToldOnlyAfterTheStart(t *testing.T) {
 
 func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
 	s := oneNode()
-	s.Epoch, s.Archive.URL, s.Archive.Unrestorable = 2, "file:///archive", backup.NotListed
+	s.Epoch, s.Archive.URL, s.Archive.Unrestorable = 2, "file:///archive", api.BackupsNotListed
 	o := Observe(s, []*api.Local{{Uptime: time.Hour}}, Past{}, time.Now())
 	if s.Restore().Answer != api.Unknown || o.Unhealthy == "" || !slices.Contains(o.Silent, newFault(alarm.ArchiveUnrestorable, "a", "a", "").Key) {
 		t.Errorf("a restore is %+v, and the notifier sees %+v", s.Restore(), o)
@@ -121,7 +119,7 @@ func TestUnlistedArchiveIsNeitherBrokenNorRepaired(t *testing.T) {
 func TestFailoverNamesTheKilledProcess(t *testing.T) {
 	now := time.Now()
 	for age, want := range map[time.Duration]bool{time.Second: true, time.Hour: false} {
-		s := api.Status{Members: []api.Member{{Node: "a", Crash: &postmaster.Crash{At: now.Add(-age), Text: "its server process was killed"}}}}
+		s := api.Status{Members: []api.Member{{Node: "a", MemberReport: api.MemberReport{Crash: &api.Crash{At: now.Add(-age), Text: "its server process was killed"}}}}}
 		if f := primaryChange(s, api.Phases{From: "a", To: "b", At: now}); strings.Contains(f.Text, "was killed") != want {
 			t.Errorf("%s after the crash: %s", age, f.Text)
 		}
@@ -129,8 +127,8 @@ func TestFailoverNamesTheKilledProcess(t *testing.T) {
 }
 
 func TestEarlyWarningDoesNotExplainAnUnreadyFailover(t *testing.T) {
-	early := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(time.Hour)}}}
-	due := api.Member{Certificates: []api.Certificate{{Expires: time.Now().Add(-time.Hour)}}, Problem: "text"}
+	early := api.Member{MemberReport: api.MemberReport{Certificates: []api.Certificate{{Expires: time.Now().Add(time.Hour)}}}}
+	due := api.Member{MemberReport: api.MemberReport{Certificates: []api.Certificate{{Expires: time.Now().Add(-time.Hour)}}}, Problem: "text"}
 	for _, kind := range []alarm.Kind{"config-invalid", "data-directory", "cert-expiry"} {
 		for want, m := range map[bool]api.Member{false: early, true: due} {
 			m.Node, m.Role, m.Alarms = "b", api.RoleStandby, alarm.Active{kind: "text"}
@@ -146,9 +144,9 @@ func TestUnroutedPrimaryExplainsItsProxies(t *testing.T) {
 	for _, kind := range []alarm.Kind{"read-only", "logins-fail"} {
 		s := oneNode()
 		s.Members[0].Alarms[kind] = "text"
-		var p api.Proxy
+		var p protocol.Proxy
 		p.Name, p.Host, p.Connected, p.Problem = "p", "app", true, "no primary"
-		s.Proxies = []api.Proxy{p}
+		s.Proxies = []protocol.Proxy{p}
 		if got := Incidents(s); len(got) != 1 || got[0].Kind != kind || len(got[0].Symptoms) != 1 {
 			t.Errorf("%s is told as %+v", kind, got)
 		}

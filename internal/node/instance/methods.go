@@ -11,17 +11,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
-	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
-	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
-	"github.com/holdfast-db/holdfast/internal/node/instance/probe"
-	"github.com/holdfast-db/holdfast/internal/node/instance/rebuild"
-	"github.com/holdfast-db/holdfast/internal/node/instance/reconfig"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 )
 
@@ -48,7 +43,7 @@ func (i *Instance) AsPostgres(fn func() error) error { return i.env.User.As(fn) 
 func (i *Instance) Major() int                                     { return i.env.Major }
 func (i *Instance) OnAnotherPort() bool                            { return i.postmaster.OnAnotherPort() }
 func (i *Instance) ServerPID() int                                 { return i.postmaster.ServerPID() }
-func (i *Instance) LastCrash() *postmaster.Crash                   { return i.postmaster.LastCrash() }
+func (i *Instance) LastCrash() *api.Crash                          { return i.postmaster.LastCrash() }
 func (i *Instance) Connect(ctx context.Context) (*pgx.Conn, error) { return i.sessions.Connect(ctx) }
 func (i *Instance) Checkpoint(ctx context.Context) error           { return i.lifecycle.Checkpoint(ctx) }
 func (i *Instance) SwitchSegment(ctx context.Context) error        { return i.syncRep.SwitchSegment(ctx) }
@@ -70,10 +65,10 @@ func (i *Instance) TryNodeConfig(ctx context.Context, next pgconf.Own) error {
 func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (problems []string, err error) {
 	return i.settings.TrySettings(ctx, next)
 }
-func (i *Instance) ClusterSettings() cluster.Settings       { return i.settings.ClusterSettings() }
-func (i *Instance) SetClusterSettings(s cluster.Settings)   { i.settings.SetClusterSettings(s) }
-func (i *Instance) SettingsStatus() reconfig.SettingsStatus { return i.settings.SettingsStatus() }
-func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (reconfig.SettingsReport, error) {
+func (i *Instance) ClusterSettings() cluster.Settings     { return i.settings.ClusterSettings() }
+func (i *Instance) SetClusterSettings(s cluster.Settings) { i.settings.SetClusterSettings(s) }
+func (i *Instance) SettingsStatus() api.SettingsStatus    { return i.settings.SettingsStatus() }
+func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (api.SettingsReport, error) {
 	return i.settings.ReportSettings(ctx, revision)
 }
 func (i *Instance) ConfigFiles(ctx context.Context) map[string][]byte {
@@ -106,8 +101,8 @@ func (i *Instance) QuorumLSN(ctx context.Context, c *pgx.Conn, r cluster.Cluster
 	return i.syncRep.QuorumLSN(ctx, c, r)
 }
 func (i *Instance) Lowered() []string                   { return i.audit.Findings() }
-func (i *Instance) Replay() *observed.Replay            { return i.observed.ReplayStatus(i.config.CommitDelay()) }
-func (i *Instance) CatchingUp() *catchup.Progress       { return i.catchUp.CatchingUp() }
+func (i *Instance) Replay() *api.Replay                 { return i.observed.ReplayStatus(i.config.CommitDelay()) }
+func (i *Instance) CatchingUp() *api.CatchUp            { return i.catchUp.CatchingUp() }
 func (i *Instance) Foresee()                            { i.walCache.VerifyAhead() }
 func (i *Instance) SavedWAL() (dir string, bytes int64) { return i.walFiles.SavedWAL() }
 func (i *Instance) HasArchiveCommand() bool             { return i.config.HasArchiveCommand() }
@@ -119,7 +114,7 @@ func (i *Instance) ArchiveOffer(ctx context.Context, c change.Candidate) cluster
 
 // Rebuilds.
 
-func (i *Instance) Copying() *rebuild.Copy      { return i.rebuilder.CloneProgress() }
+func (i *Instance) Copying() *api.Copy          { return i.rebuilder.CloneProgress() }
 func (i *Instance) SetFullCopy(full bool) error { return i.rebuilder.SetFullCopy(full) }
 func (i *Instance) ServeRepair(ctx context.Context, request io.Reader, response io.Writer) error {
 	return i.rebuilder.ServeRepair(ctx, request, response)
@@ -127,7 +122,7 @@ func (i *Instance) ServeRepair(ctx context.Context, request io.Reader, response 
 
 // Major upgrades.
 
-func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*conversion.Conversion, conversion.UpgradeCheck) {
+func (i *Instance) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*conversion.Conversion, api.UpgradeVerdict) {
 	return i.upgrader.PrepareUpgrade(ctx, bin, rehearse)
 }
 func (i *Instance) Conversion() (_ cluster.Incarnation, found bool) { return i.staging.Conversion() }
@@ -145,10 +140,10 @@ func (i *Instance) DiscardLinkSet(ctx context.Context) error        { return i.u
 func (i *Instance) Restore(ctx context.Context, plan restored.Plan) error {
 	return i.staging.Restore(ctx, plan)
 }
-func (i *Instance) Restored() *restored.Copy                 { return i.staging.Restored() }
+func (i *Instance) Restored() *api.RestoredCopy              { return i.staging.Restored() }
 func (i *Instance) RestoredDir() string                      { return i.staging.RestoredDir() }
 func (i *Instance) RestoredCrowds() bool                     { return i.staging.RestoredCrowds() }
-func (i *Instance) CheckRestored(r *restored.Copy) error     { return i.staging.CheckRestored(r) }
+func (i *Instance) CheckRestored(r *api.RestoredCopy) error  { return i.staging.CheckRestored(r) }
 func (i *Instance) ElectRestored() error                     { return i.staging.ElectRestored() }
 func (i *Instance) ForgetRestored() error                    { return i.staging.ForgetRestored() }
 func (i *Instance) RemoveRestored(ctx context.Context) error { return i.staging.RemoveRestored(ctx) }
@@ -196,7 +191,7 @@ func (i *Instance) LastReplayedCommit(ctx context.Context) (at time.Time) {
 // Health and load.
 
 func (i *Instance) Attend()                        { i.env.PollFast() }
-func (i *Instance) Unproven() probe.Unproven       { return i.prober.Unproven() }
+func (i *Instance) Unproven() api.Unproven         { return i.prober.Unproven() }
 func (i *Instance) BusySessions() string           { return i.maintainer.BusySessions() }
 func (i *Instance) Yield(ctx context.Context) bool { return i.hostLoad.Yield(ctx) }
 func (i *Instance) SetVerdicts(v cluster.View) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -31,7 +32,7 @@ type sharedSamples struct {
 // listing is the result of dataDir.withSeveralFiles. Among many small files, listing their
 // directory once is cheaper than looking for two more names for each.
 type listing struct {
-	forks  map[fork]bool // nil if it could not be listed
+	forks  map[api.Fork]bool // nil if it could not be listed
 	readAt time.Time
 }
 
@@ -39,7 +40,7 @@ type listing struct {
 const manyChunks = 16
 
 // isSingleFile reports whether f has had no other file at some time after since.
-func (c *sharedSamples) isSingleFile(d dataDir, f fork, since time.Time) bool {
+func (c *sharedSamples) isSingleFile(d dataDir, f api.Fork, since time.Time) bool {
 	dir := path.Dir(string(f))
 	l := c.listings[dir]
 	if !l.readAt.After(since) {

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
@@ -31,7 +32,7 @@ func must(t *testing.T, err error) {
 // pair is two members with copies of one data directory. They ask the original server for the catalog.
 type pair struct {
 	local, peer *Service
-	files       map[string]fork // of the tables small, large and last
+	files       map[string]api.Fork // of the tables small, large and last
 	requests    atomic.Int64
 	// released makes the peer ignore the fields that release 1.0 does not know.
 	released bool
@@ -41,13 +42,13 @@ func newPair(t *testing.T) *pair {
 	pg := pgtest.Start(t, "fsync=off")
 	pg.Exec("CREATE TABLE small AS SELECT generate_series(1, 1000)", "CREATE TABLE large AS SELECT generate_series(1, 70000)", "CREATE TABLE last AS SELECT 1")
 	connect := func(ctx context.Context) (*pgx.Conn, error) { return pgx.Connect(ctx, pg.DSN()) }
-	p := &pair{files: map[string]fork{}}
+	p := &pair{files: map[string]api.Fork{}}
 	c, err := connect(t.Context())
 	must(t, err)
 	for _, table := range []string{"small", "large", "last"} {
 		var path string
 		must(t, c.QueryRow(t.Context(), "SELECT pg_relation_filepath($1::text)", table).Scan(&path))
-		p.files[table] = fork(path)
+		p.files[table] = api.Fork(path)
 	}
 	must(t, c.Close(t.Context()))
 	pg.Stop()
@@ -81,7 +82,7 @@ func (p *pair) send(ctx context.Context, _ cluster.NodeID, req Request) (out Res
 }
 
 // check runs a complete check on the local member.
-func (p *pair) check(t *testing.T) Status {
+func (p *pair) check(t *testing.T) api.PageStatus {
 	t.Helper()
 	p.requests.Store(0)
 	_, err := p.local.start(t.Context(), 0)
@@ -107,16 +108,16 @@ func TestCheckAsksInBatches(t *testing.T) {
 	must(t, os.Truncate(p.local.dir.file(p.files["small"], 0), 2*pageSize))
 	must(t, os.Truncate(p.local.dir.file(p.files["large"], 0), chunkBlocks*pageSize))
 	must(t, p.local.dir.write(p.files["last"], map[uint32][]byte{0: zeroPage[:]}, 0))
-	want := []Finding{
-		{File: p.files["small"], Block: 2, Problem: Truncated},
-		{File: p.files["large"], Block: chunkBlocks, Through: 2 * chunkBlocks, Problem: Truncated},
-		{File: p.files["last"], Problem: Zeroed},
+	want := []api.PageFinding{
+		{File: p.files["small"], Block: 2, Problem: api.PageTruncated},
+		{File: p.files["large"], Block: chunkBlocks, Through: 2 * chunkBlocks, Problem: api.PageTruncated},
+		{File: p.files["last"], Problem: api.PageZeroed},
 	}
 	for _, p.released = range []bool{false, true} {
 		p.local.saved.Findings = nil
 		got := p.check(t).Damage
 		for _, w := range want {
-			same := func(f Finding) bool {
+			same := func(f api.PageFinding) bool {
 				return f.File == w.File && f.Block == w.Block && f.Problem == w.Problem && f.Through >= w.Through
 			}
 			if len(got) != len(want) || !slices.ContainsFunc(got, same) {
@@ -140,7 +141,7 @@ func TestPeerCannotReadOneFile(t *testing.T) {
 func TestChecksShareOnlyReadsSinceTheirStart(t *testing.T) {
 	p := newPair(t)
 	s, at := p.local, []Cursor{{Fork: p.files["last"]}}
-	read := func(since time.Time, state pageState, cost int) {
+	read := func(since time.Time, state api.PageState, cost int) {
 		t.Helper()
 		samples, got, err := s.readBatch(at, maxBatchPages, since)
 		if err != nil || samples[0].page(0).State != state || got != cost {
@@ -163,8 +164,8 @@ func TestChecksShareOnlyReadsSinceTheirStart(t *testing.T) {
 
 func TestPack(t *testing.T) {
 	want := []sample{
-		{chunk: chunk{Pages: []page{{State: valid, LSN: 1<<40 + 1, Content: 2, Identity: 3, Logged: true}, {State: zeroed}}}, Redo: 1 << 41, Busy: true},
-		{chunk: chunk{Pages: []page{}}, failure: errPeerCannotRead},
+		{chunk: chunk{Pages: []api.Page{{State: valid, LSN: 1<<40 + 1, Content: 2, Identity: 3, Logged: true}, {State: zeroed}}}, Redo: 1 << 41, Busy: true},
+		{chunk: chunk{Pages: []api.Page{}}, failure: errPeerCannotRead},
 	}
 	packed := pack(want)
 	if got, err := unpack(packed); err != nil || !reflect.DeepEqual(got, want) {

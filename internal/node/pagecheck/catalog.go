@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
@@ -96,7 +97,7 @@ const databasesSQL = "SELECT datname::text FROM pg_database WHERE datallowconn A
 
 // listCatalog returns the main forks that the catalogs name, and for each database whose catalog
 // is damaged the error.
-func (s *Service) listCatalog(ctx context.Context) (forks []fork, broken map[string]string, err error) {
+func (s *Service) listCatalog(ctx context.Context) (forks []api.Fork, broken map[string]string, err error) {
 	broken = map[string]string{}
 	note := func(database string, err error) error {
 		e, answered := errors.AsType[*pgconn.PgError](err)
@@ -120,7 +121,7 @@ func (s *Service) listCatalog(ctx context.Context) (forks []fork, broken map[str
 		err := s.withSession(ctx, func(ctx context.Context, c *pgx.Conn) error {
 			return inDatabase(ctx, c, name, func(c *pgx.Conn) error {
 				rows, _ := c.Query(ctx, "SELECT path FROM pg_class, pg_relation_filepath(oid) path WHERE relpersistence = 'p' AND path IS NOT NULL")
-				found, err := pgx.CollectRows(rows, pgx.RowTo[fork])
+				found, err := pgx.CollectRows(rows, pgx.RowTo[api.Fork])
 				forks = append(forks, found...)
 				return err
 			})
@@ -129,7 +130,7 @@ func (s *Service) listCatalog(ctx context.Context) (forks []fork, broken map[str
 			return nil, nil, fmt.Errorf("list the relations of database %s: %w", name, err)
 		}
 	}
-	return slices.DeleteFunc(forks, func(f fork) bool { return !f.valid() }), broken, nil
+	return slices.DeleteFunc(forks, func(f api.Fork) bool { return !validFork(f) }), broken, nil
 }
 
 // relationSQL names a relation. An index that is still being built has pages that are not in WAL yet.
@@ -143,12 +144,12 @@ WHERE c.oid = pg_filenode_relation($1, $2) AND pg_relation_filepath(c.oid) = $3`
 
 // lookUp names the relation of f, and reports whether every member must have the same pages in it.
 // Where the catalog is damaged, closed or lacks its locale, that is assumed.
-func (s *Service) lookUp(ctx context.Context, f fork) (name string, replicated bool, err error) {
-	oid, tablespace, filenode := f.ids()
+func (s *Service) lookUp(ctx context.Context, f api.Fork) (name string, replicated bool, err error) {
+	oid, tablespace, filenode := forkIDs(f)
 	database := ""
 	err = s.withSession(ctx, func(ctx context.Context, c *pgx.Conn) error {
 		query := func(c *pgx.Conn) error {
-			return c.QueryRow(ctx, relationSQL, tablespace, filenode, f.main()).Scan(&name, &replicated)
+			return c.QueryRow(ctx, relationSQL, tablespace, filenode, mainFork(f)).Scan(&name, &replicated)
 		}
 		if oid == 0 {
 			return query(c)
@@ -172,11 +173,11 @@ func (s *Service) lookUp(ctx context.Context, f fork) (name string, replicated b
 	}
 	if strings.HasSuffix(string(f), "_vm") {
 		name = "the visibility map of " + name
-	} else if f.isMap() {
+	} else if isMapFork(f) {
 		name = "the free space map of " + name
 	}
 	if database != "" {
 		name += " in database " + database
 	}
-	return name, replicated && f.isMain(), nil
+	return name, replicated && isMainFork(f), nil
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -110,7 +111,7 @@ func (s *Service) mayGiveWay(run *progress) bool {
 }
 
 // listForks returns the forks on disk and those that the catalogs name.
-func (s *Service) listForks(ctx context.Context) (map[fork]int64, error) {
+func (s *Service) listForks(ctx context.Context) (map[api.Fork]int64, error) {
 	x, err := s.queryServer(ctx)
 	if err != nil {
 		return nil, err
@@ -127,7 +128,7 @@ func (s *Service) listForks(ctx context.Context) (map[fork]int64, error) {
 }
 
 // checkCatalogs records the databases whose catalog fails twice, and returns the forks of the others.
-func (s *Service) checkCatalogs(ctx context.Context) ([]fork, error) {
+func (s *Service) checkCatalogs(ctx context.Context) ([]api.Fork, error) {
 	forks, broken, err := s.listCatalog(ctx)
 	if len(broken) > 0 && wait.Sleep(ctx, confirmPause) {
 		forks, broken, err = s.listCatalog(ctx)
@@ -137,12 +138,12 @@ func (s *Service) checkCatalogs(ctx context.Context) ([]fork, error) {
 	}
 	relation := func(database string) string { return "the catalog of database " + database }
 	s.update(func(v *savedState) {
-		v.Findings = slices.DeleteFunc(v.Findings, func(f Finding) bool {
-			return f.Problem == Catalog && !slices.ContainsFunc(slices.Collect(maps.Keys(broken)), func(name string) bool { return relation(name) == f.Relation })
+		v.Findings = slices.DeleteFunc(v.Findings, func(f api.PageFinding) bool {
+			return f.Problem == api.PageCatalog && !slices.ContainsFunc(slices.Collect(maps.Keys(broken)), func(name string) bool { return relation(name) == f.Relation })
 		})
 	})
 	for name, why := range broken {
-		s.record(Finding{Relation: relation(name), Problem: Catalog, Detail: why})
+		s.record(api.PageFinding{Relation: relation(name), Problem: api.PageCatalog, Detail: why})
 	}
 	return forks, nil
 }
@@ -157,7 +158,7 @@ func (s *Service) finish(ctx context.Context, run *progress) error {
 		if s.restart != nil {
 			return
 		}
-		v.Last = Result{Began: run.Began, Ended: time.Now(), Bytes: run.Done, NotCompared: run.Missed}
+		v.Last = api.PageCheck{Began: run.Began, Ended: time.Now(), Bytes: run.Done, NotCompared: run.Missed}
 		foundNothing := len(v.Findings) == 0 && !run.Overflow
 		wasCompared := len(run.Missed) == 0 || len(run.Missed) < peers
 		if foundNothing && wasCompared {
@@ -232,7 +233,7 @@ func (s *Service) firstRead(ctx context.Context, chunks []Cursor, run *progress,
 	all := make([]evidence, len(local))
 	var replicated []Cursor
 	for i, x := range local {
-		all[i] = evidence{local: x, replicated: chunks[i].Fork.isMain() && !x.Unlogged, walEnd: st.End + endSlack}
+		all[i] = evidence{local: x, replicated: isMainFork(chunks[i].Fork) && !x.Unlogged, walEnd: st.End + endSlack}
 		if all[i].replicated {
 			replicated = append(replicated, chunks[i])
 		}
@@ -270,7 +271,7 @@ func (s *Service) examine(ctx context.Context, at Cursor, e evidence, run *progr
 
 // readVisibilities notes the holes in a primary's chunks that the visibility map contradicts. That needs no second member.
 func (s *Service) readVisibilities(chunks []Cursor, all []evidence) {
-	isHole := func(p page) bool { return p.State <= zeroed }
+	isHole := func(p api.Page) bool { return p.State <= zeroed }
 	checksums := s.server().Checksums
 	_ = s.dir.as(func() error { // a map that cannot be read says nothing
 		for n := range all {
@@ -326,7 +327,7 @@ func (s *Service) gatherEvidence(ctx context.Context, at Cursor, run *progress) 
 		return e, "", err
 	}
 	e.walEnd = x.end
-	if e.walEnd != 0 && at.Fork.isMain() {
+	if e.walEnd != 0 && isMainFork(at.Fork) {
 		e.peers = s.samplePeers(ctx, s.State(), Request{From: at, Rate: run.Rate, After: e.walEnd}, run)[0]
 	}
 	if name, e.replicated, err = s.lookUp(ctx, at.Fork); err != nil {
@@ -344,15 +345,15 @@ func (s *Service) gatherEvidence(ctx context.Context, at Cursor, run *progress) 
 
 // confirm returns the first block of a chunk that is damaged in the same way in two reads. The
 // finding's Problem is empty if there is none.
-func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Finding, evidence, error) {
+func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (api.PageFinding, evidence, error) {
 	before, _, err := s.gatherEvidence(ctx, at, run)
 	if !before.hasProblem() || err != nil {
-		return Finding{}, before, err
+		return api.PageFinding{}, before, err
 	}
 	wait.Sleep(ctx, confirmPause)
 	if slices.Contains(before.allVisible[:], true) {
 		if err := s.checkpoint(ctx); err != nil {
-			return Finding{}, before, err
+			return api.PageFinding{}, before, err
 		}
 	}
 	e, name, err := s.gatherEvidence(ctx, at, run)
@@ -363,14 +364,14 @@ func (s *Service) confirm(ctx context.Context, at Cursor, run *progress) (Findin
 		if damagedInBoth && e.local.page(i) == before.local.page(i) {
 			s.keepCopies(at, e)
 			block := at.Block + uint32(i)
-			f := Finding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.local.page(i)}
+			f := api.PageFinding{Relation: name, File: at.Fork, Block: block, Through: block, Problem: p, Page: e.local.page(i)}
 			if good >= 0 {
 				f.SoundPageIdentity = e.peers[good].page(i).Identity
 			}
 			return f, e, nil
 		}
 	}
-	return Finding{}, e, err
+	return api.PageFinding{}, e, err
 }
 
 // keptDir holds copies of damaged pages that still look like pages. A majority can be wrong.
@@ -384,7 +385,7 @@ func (s *Service) keepCopies(at Cursor, e evidence) {
 	dir := filepath.Join(s.StateDir, keptDir)
 	kept, _ := os.ReadDir(dir)
 	for i, slots := 0, maxKept-len(kept); (i+1)*pageSize <= len(e.local.Data) && slots > 0; i++ {
-		if p, _ := e.judge(i); p == Outvoted || p == Outdated || p == Disputed || p == Checksum {
+		if p, _ := e.judge(i); p == api.PageOutvoted || p == api.PageOutdated || p == api.PageDisputed || p == api.PageChecksum {
 			name := fmt.Sprintf("%s.block-%d", strings.ReplaceAll(string(at.Fork), "/", "-"), at.Block+uint32(i))
 			err := os.MkdirAll(dir, 0o700)
 			if err == nil {
@@ -403,7 +404,7 @@ func (s *Service) keepCopies(at Cursor, e evidence) {
 // confirmation now. That keeps a check fast when a whole file or disk is damaged.
 func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
 	s.update(func(v *savedState) {
-		if i := slices.IndexFunc(v.Findings, func(f Finding) bool { return f.File == at.Fork }); i >= 0 {
+		if i := slices.IndexFunc(v.Findings, func(f api.PageFinding) bool { return f.File == at.Fork }); i >= 0 {
 			f := &v.Findings[i]
 			done = at.Block+chunkBlocks > f.Block
 			if at.Block > f.Through {
@@ -420,12 +421,12 @@ func (s *Service) extendFinding(at Cursor, run *progress) (done bool) {
 }
 
 // record adds a finding, or replaces that of the same fork. New damage calls for a complete check.
-func (s *Service) record(f Finding) {
+func (s *Service) record(f api.PageFinding) {
 	if st := s.State(); st.Primary {
 		f.PrimaryTimeline, f.PrimaryWALEnd = st.Timeline, st.End
 	}
 	s.update(func(v *savedState) {
-		if i := slices.IndexFunc(v.Findings, f.sameSubject); i >= 0 {
+		if i := slices.IndexFunc(v.Findings, sameSubjectAs(f)); i >= 0 {
 			old := v.Findings[i]
 			f.Through, f.Found = max(f.Through, old.Through), old.Found
 			f.PrimaryTimeline, f.PrimaryWALEnd = old.PrimaryTimeline, old.PrimaryWALEnd
@@ -448,13 +449,13 @@ func (s *Service) record(f Finding) {
 func (s *Service) recheck(ctx context.Context) error {
 	findings, began := s.Status().Damage, time.Now()
 	defer func() { s.recheckedAt = time.Now().Add(4 * time.Since(began)) }() // leave time for the check itself
-	if slices.ContainsFunc(findings, func(f Finding) bool { return f.Problem == Catalog }) {
+	if slices.ContainsFunc(findings, func(f api.PageFinding) bool { return f.Problem == api.PageCatalog }) {
 		if _, err := s.checkCatalogs(ctx); err != nil {
 			return err
 		}
 	}
 	for _, f := range findings {
-		if f.Problem == Catalog {
+		if f.Problem == api.PageCatalog {
 			continue
 		}
 		gone, err := s.damageIsGone(ctx, f)
@@ -463,7 +464,7 @@ func (s *Service) recheck(ctx context.Context) error {
 		}
 		if gone {
 			s.Log.Info("damage is gone", "relation", f.Relation, "file", f.File)
-			s.update(func(v *savedState) { v.Findings = slices.DeleteFunc(v.Findings, f.sameSubject) })
+			s.update(func(v *savedState) { v.Findings = slices.DeleteFunc(v.Findings, sameSubjectAs(f)) })
 		}
 	}
 	if len(findings) > 0 {
@@ -473,8 +474,8 @@ func (s *Service) recheck(ctx context.Context) error {
 }
 
 // damageIsGone reads the blocks of f again. If it finds other damage among them, it records that.
-func (s *Service) damageIsGone(ctx context.Context, f Finding) (bool, error) {
-	at := f.chunk()
+func (s *Service) damageIsGone(ctx context.Context, f api.PageFinding) (bool, error) {
+	at := chunkOf(f)
 	e, name, err := s.gatherEvidence(ctx, at, &progress{})
 	if err != nil {
 		return false, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
@@ -28,7 +29,7 @@ func TestMayGiveWay(t *testing.T) {
 		"after a repeated hint":   {before: func(s *Service) { s.suspected, s.suspectedAt = true, time.Now() }},
 		"a person asks meanwhile": {during: func(s *Service) { s.restart = &progress{} }},
 		"a hint comes":            {during: (*Service).Suspect},
-		"it finds damage":         {during: func(s *Service) { s.record(Finding{File: "base/1/2"}); s.publish() }},
+		"it finds damage":         {during: func(s *Service) { s.record(api.PageFinding{File: "base/1/2"}); s.publish() }},
 		"a peer finds damage": {during: func(s *Service) {
 			s.State = func() State { return State{Peers: []Peer{{Node: "b", Serving: true, Case: 7}}} }
 		}},

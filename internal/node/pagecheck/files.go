@@ -15,34 +15,32 @@ import (
 	"syscall"
 	"unsafe"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // chunkBlocks is the number of blocks that are read at once. It divides segmentBlocks.
 const chunkBlocks = 128
 
-// fork is one fork of a relation, named by the path of its first file in the data directory.
-type fork string
-
 var forkFile = regexp.MustCompile(`^((?:global|base/(\d{1,10})|pg_tblspc/(\d{1,10})/PG_\d+_\d+/(\d{1,10}))/(\d{1,10})(_fsm|_vm|_init)?)(?:\.(\d{1,5}))?$`)
 
 // parseFile returns the fork and the first block of a relation's file. It rejects other paths.
-func parseFile(path string) (f fork, first uint32, ok bool) {
+func parseFile(path string) (f api.Fork, first uint32, ok bool) {
 	m := forkFile.FindStringSubmatch(path)
 	if m == nil {
 		return "", 0, false
 	}
 	segment, _ := strconv.ParseUint("0"+m[7], 10, 32)
-	return fork(m[1]), uint32(segment) * segmentBlocks, segment < 1<<32/segmentBlocks
+	return api.Fork(m[1]), uint32(segment) * segmentBlocks, segment < 1<<32/segmentBlocks
 }
 
-func (f fork) valid() bool {
+func validFork(f api.Fork) bool {
 	parsed, _, ok := parseFile(string(f))
 	return ok && parsed == f
 }
 
-// ids returns the OIDs in a valid fork's path. The database of a shared catalog is 0.
-func (f fork) ids() (database, tablespace, filenode uint32) {
+// forkIDs returns the OIDs in a valid fork's path. The database of a shared catalog is 0.
+func forkIDs(f api.Fork) (database, tablespace, filenode uint32) {
 	m := forkFile.FindStringSubmatch(string(f))
 	oid := func(text string) uint32 {
 		n, _ := strconv.ParseUint("0"+text, 10, 32)
@@ -56,18 +54,18 @@ func (f fork) ids() (database, tablespace, filenode uint32) {
 
 const defaultTablespace, globalTablespace = 1663, 1664
 
-// main returns the relation's main fork.
-func (f fork) main() fork {
+// mainFork returns the relation's main fork.
+func mainFork(f api.Fork) api.Fork {
 	dir, name := filepath.Split(string(f))
 	name, _, _ = strings.Cut(name, "_")
-	return fork(dir + name)
+	return api.Fork(dir + name)
 }
 
-func (f fork) isMain() bool { return f == f.main() }
+func isMainFork(f api.Fork) bool { return f == mainFork(f) }
 
-// isMap reports whether f is a free space map or a visibility map. Members differ in those, and
+// isMapFork reports whether f is a free space map or a visibility map. Members differ in those, and
 // PostgreSQL rebuilds a zeroed page of them.
-func (f fork) isMap() bool {
+func isMapFork(f api.Fork) bool {
 	return strings.HasSuffix(string(f), "_fsm") || strings.HasSuffix(string(f), "_vm")
 }
 
@@ -77,7 +75,7 @@ type dataDir struct {
 	as   func(func() error) error
 }
 
-func (d dataDir) file(f fork, block uint32) string {
+func (d dataDir) file(f api.Fork, block uint32) string {
 	if block < segmentBlocks {
 		return filepath.Join(d.path, string(f))
 	}
@@ -85,8 +83,8 @@ func (d dataDir) file(f fork, block uint32) string {
 }
 
 // forks returns the size of every fork that has a file.
-func (d dataDir) forks(version string) (sizes map[fork]int64, err error) {
-	sizes = map[fork]int64{}
+func (d dataDir) forks(version string) (sizes map[api.Fork]int64, err error) {
+	sizes = map[api.Fork]int64{}
 	err = d.as(func() error {
 		dirs := []string{"global"}
 		for _, pattern := range []string{"base/*", "pg_tblspc/*/" + version + "/*"} {
@@ -113,7 +111,7 @@ func (d dataDir) forks(version string) (sizes map[fork]int64, err error) {
 
 // chunk is up to chunkBlocks blocks of one fork on one member.
 type chunk struct {
-	Pages []page `json:"pages,omitempty"` // later ones are absent
+	Pages []api.Page `json:"pages,omitempty"` // later ones are absent
 	// NoFile means that the fork's first file is missing.
 	NoFile bool `json:"no_file,omitempty"`
 	// Unlogged means that the relation has an init fork, so members do not share its pages.
@@ -121,11 +119,11 @@ type chunk struct {
 	Data     []byte `json:"data,omitempty"` // on request
 }
 
-func (c chunk) page(i int) page {
+func (c chunk) page(i int) api.Page {
 	if i < len(c.Pages) {
 		return c.Pages[i]
 	}
-	return page{}
+	return api.Page{}
 }
 
 // buffers are aligned for direct I/O.
@@ -137,7 +135,7 @@ var buffers = sync.Pool{New: func() any {
 }}
 
 // read summarizes the chunk that starts at first, a multiple of chunkBlocks. It must run within d.as.
-func (d dataDir) read(f fork, first uint32, checksums, withData bool) (chunk, error) {
+func (d dataDir) read(f api.Fork, first uint32, checksums, withData bool) (chunk, error) {
 	_, err := os.Stat(d.file(f+"_init", 0))
 	unlogged := err == nil
 	c, err := d.readFile(f, first, checksums, withData)
@@ -151,26 +149,26 @@ func (d dataDir) read(f fork, first uint32, checksums, withData bool) (chunk, er
 
 // withSeveralFiles returns the forks of a directory that have an init fork or a second segment.
 // For all others, readFile does what read does. It must run within d.as.
-func (d dataDir) withSeveralFiles(dir string) (map[fork]bool, error) {
+func (d dataDir) withSeveralFiles(dir string) (map[api.Fork]bool, error) {
 	file, err := os.Open(filepath.Join(d.path, dir))
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
 	names, err := file.Readdirnames(0)
-	found := map[fork]bool{}
+	found := map[api.Fork]bool{}
 	for _, name := range names {
 		base, _, isSegment := strings.Cut(name, ".")
 		base, isInit := strings.CutSuffix(base, "_init")
 		if isSegment || isInit {
-			found[fork(dir+"/"+base)] = true
+			found[api.Fork(dir+"/"+base)] = true
 		}
 	}
 	return found, err
 }
 
 // readFile is the part of read that looks only at the chunk's own file.
-func (d dataDir) readFile(f fork, first uint32, checksums, withData bool) (c chunk, err error) {
+func (d dataDir) readFile(f api.Fork, first uint32, checksums, withData bool) (c chunk, err error) {
 	buf := buffers.Get().(*[chunkBlocks * pageSize]byte)
 	defer buffers.Put(buf)
 	file, err := openUncached(d.file(f, first))
@@ -184,7 +182,7 @@ func (d dataDir) readFile(f fork, first uint32, checksums, withData bool) (c chu
 	offset := int64(first%segmentBlocks) * pageSize
 	n, failed := readBlocks(file, buf[:], offset)
 	for i := 0; (i+1)*pageSize <= n; i++ {
-		p := page{State: unreadable}
+		p := api.Page{State: unreadable}
 		if !failed[i] {
 			p = summarize(buf[i*pageSize:][:pageSize], first+uint32(i), checksums)
 		}
@@ -194,14 +192,14 @@ func (d dataDir) readFile(f fork, first uint32, checksums, withData bool) (c chu
 		c.Data = append(c.Data, buf[:n-n%pageSize]...)
 	}
 	if rest := buf[n-n%pageSize : n]; string(rest) != string(zeroPage[:len(rest)]) { // a full disk leaves zeros
-		c.Pages = append(c.Pages, page{State: cutOff})
+		c.Pages = append(c.Pages, api.Page{State: cutOff})
 	}
 	return c, nil
 }
 
 // visible reports which blocks of the chunk at first the visibility map calls all-visible. Such a
 // block exists and is not zeroed. A map that cannot be read says nothing. It must run within d.as.
-func (d dataDir) visible(f fork, first uint32, checksums bool) (set [chunkBlocks]bool) {
+func (d dataDir) visible(f api.Fork, first uint32, checksums bool) (set [chunkBlocks]bool) {
 	const perPage = (pageSize - headerSize) * 4
 	start := first / perPage &^ (chunkBlocks - 1)
 	c, _ := d.readFile(f+"_vm", start, checksums, true)
@@ -215,13 +213,13 @@ func (d dataDir) visible(f fork, first uint32, checksums bool) (set [chunkBlocks
 }
 
 // markCutOff fills a short chunk if the fork's next file has data.
-func (c *chunk) markCutOff(d dataDir, f fork, first uint32) {
+func (c *chunk) markCutOff(d dataDir, f api.Fork, first uint32) {
 	if len(c.Pages) == chunkBlocks {
 		return
 	}
 	if next, err := os.Stat(d.file(f, first+segmentBlocks)); err == nil && next.Size() > 0 {
 		for len(c.Pages) < chunkBlocks {
-			c.Pages = append(c.Pages, page{State: cutOff})
+			c.Pages = append(c.Pages, api.Page{State: cutOff})
 		}
 	}
 }
@@ -248,7 +246,7 @@ func readBlocks(file *os.File, buf []byte, offset int64) (n int, failed [chunkBl
 }
 
 // write stores blocks of the chunk at first durably. Postgres must be stopped.
-func (d dataDir) write(f fork, blocks map[uint32][]byte, first uint32) error {
+func (d dataDir) write(f api.Fork, blocks map[uint32][]byte, first uint32) error {
 	return d.as(func() error {
 		path := d.file(f, first)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {

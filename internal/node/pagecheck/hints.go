@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -94,7 +95,7 @@ func (s *Service) observeLoginFailure(line string) {
 	if !due {
 		return
 	}
-	for _, f := range []fork{"global/1260", "global/2676", "global/1262", "global/2671"} {
+	for _, f := range []api.Fork{"global/1260", "global/2676", "global/1262", "global/2671"} {
 		select {
 		case s.hints <- Cursor{Fork: f}:
 		default:
@@ -107,7 +108,7 @@ func (s *Service) observeLoginFailure(line string) {
 // too, so it only says where to look. It never blocks.
 func (s *Service) ObserveZeroed(file string, block int64) {
 	f, first, ok := parseFile(file)
-	if !ok || !f.isMain() {
+	if !ok || !isMainFork(f) {
 		return
 	}
 	at, repeated := Cursor{f, first + uint32(block-block%chunkBlocks)}, false
@@ -130,7 +131,7 @@ func (s *Service) ObserveZeroed(file string, block int64) {
 func (s *Service) RecordZeroed(file string, block uint32) {
 	if f, _, ok := parseFile(file); ok {
 		s.resetForDirectory(s.State().Incarnation)
-		s.record(Finding{Relation: "a catalog of roles or databases", File: f, Block: block, Through: block, Problem: Zeroed})
+		s.record(api.PageFinding{Relation: "a catalog of roles or databases", File: f, Block: block, Through: block, Problem: api.PageZeroed})
 		s.Wake()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -35,14 +36,14 @@ func TestServerLogLeadsToDamage(t *testing.T) {
 			query := func(sql string) ([]byte, error) {
 				return s.Command(t.Context(), "psql", "-XAtc", sql, s.DSN()).CombinedOutput()
 			}
-			files := make([]fork, len(cases))
+			files := make([]api.Fork, len(cases))
 			for i := range cases {
 				s.Exec(fmt.Sprintf("CREATE TABLE t%d WITH (fillfactor = 10) AS SELECT repeat('x', 900) FROM generate_series(1, 200)", i)) // a row a page
 				path, err := query(fmt.Sprintf("SELECT pg_relation_filepath('t%d')", i))
 				if err != nil {
 					t.Fatalf("%v: %s", err, path)
 				}
-				files[i] = fork(strings.TrimSpace(string(path)))
+				files[i] = api.Fork(strings.TrimSpace(string(path)))
 			}
 			s.Stop()
 			for i, c := range cases {

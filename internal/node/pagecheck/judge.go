@@ -4,33 +4,8 @@ import (
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
-
-// Problem is what is wrong with a page. The values are part of `status --json`.
-type Problem string
-
-// The problems.
-const (
-	Checksum   Problem = "checksum"
-	Header     Problem = "header"
-	Unreadable Problem = "unreadable"
-	Truncated  Problem = "truncated"
-	Missing    Problem = "missing"
-	Zeroed     Problem = "zeroed"
-	Future     Problem = "future"   // its LSN is beyond the end of the WAL
-	Outdated   Problem = "outdated" // a write was lost
-	Outvoted   Problem = "outvoted" // the other members agree on other contents
-	Disputed   Problem = "disputed" // members differ, and there is no majority
-	Catalog    Problem = "catalog"  // a database's catalog cannot be read
-)
-
-var problemTexts = map[Problem]string{
-	Checksum: "has a wrong checksum", Header: "has an invalid header", Unreadable: "cannot be read from the disk",
-	Truncated: "is missing from a truncated file", Missing: "is in a missing file", Zeroed: "is zeroed",
-	Future: "is newer than the WAL", Outvoted: "differs from the other members' copies",
-	Outdated: "lacks a change that another member has",
-	Disputed: "differs from another member's copy, and either may be wrong",
-}
 
 // sample is a chunk as one member has it on disk.
 type sample struct {
@@ -69,24 +44,24 @@ type votes struct {
 
 // judge returns what is wrong with block i of the local chunk, or "". If a peer has the right
 // version, good is its index, and otherwise -1.
-func (e evidence) judge(i int) (p Problem, good int) {
+func (e evidence) judge(i int) (p api.PageProblem, good int) {
 	local, v := e.local.page(i), e.countVotes(i)
 	if p := e.localProblem(i); p != "" {
 		return p, v.sound
 	}
 	switch {
 	case v.newer >= 0:
-		return Outdated, v.newer
+		return api.PageOutdated, v.newer
 	case v.differ == 0 || v.agree >= v.differ:
 		return "", -1
 	case local.State == absent:
-		return Truncated, v.sound
+		return api.PageTruncated, v.sound
 	case local.State == zeroed:
-		return Zeroed, v.sound
+		return api.PageZeroed, v.sound
 	case v.differ > v.agree+1:
-		return Outvoted, v.sound
+		return api.PageOutvoted, v.sound
 	}
-	return Disputed, v.sound
+	return api.PageDisputed, v.sound
 }
 
 func (e evidence) countVotes(i int) votes {
@@ -99,7 +74,7 @@ func (e evidence) countVotes(i int) votes {
 		switch {
 		case local.State == valid && local.Content == theirs.Content:
 			v.agree++
-		case local.State == valid && local.isOtherVersionOf(theirs):
+		case local.State == valid && areVersionsOfOnePage(local, theirs):
 			// The LSN decides and not the majority, because several members can lose the same write.
 			isLatest := v.newer < 0 || theirs.LSN > e.peers[v.newer].page(i).LSN
 			if theirs.LSN > local.LSN && isLatest {
@@ -130,23 +105,23 @@ func (e evidence) comparable(peer sample, i int) bool {
 }
 
 // localProblem is the part of judge that needs no other member.
-func (e evidence) localProblem(i int) Problem {
+func (e evidence) localProblem(i int) api.PageProblem {
 	mustHaveRows := e.replicated && e.allVisible[i]
 	switch local := e.local.page(i); {
 	case e.local.NoFile && e.replicated && i == 0:
-		return Missing
+		return api.PageMissing
 	case local.State == badChecksum:
-		return Checksum
+		return api.PageChecksum
 	case local.State == badHeader:
-		return Header
+		return api.PageHeader
 	case local.State == unreadable:
-		return Unreadable
+		return api.PageUnreadable
 	case local.State == cutOff, local.State == absent && mustHaveRows:
-		return Truncated
+		return api.PageTruncated
 	case local.State == zeroed && mustHaveRows:
-		return Zeroed
+		return api.PageZeroed
 	case local.State == valid && e.replicated && e.walEnd != 0 && local.LSN > e.walEnd:
-		return Future
+		return api.PageFuture
 	}
 	return ""
 }
@@ -180,8 +155,8 @@ func (e evidence) isLastChunk() bool {
 
 // stillDamaged reports whether the block of f must still count as damaged, and why. e describes
 // that block's chunk, and peers is the number of members that could have answered.
-func (e evidence) stillDamaged(f Finding, peers int) (Problem, bool) {
-	i := f.indexInChunk()
+func (e evidence) stillDamaged(f api.PageFinding, peers int) (api.PageProblem, bool) {
+	i := indexInChunk(f)
 	local := e.local.page(i)
 	if p, _ := e.judge(i); p != "" && local == f.Page {
 		return p, true
@@ -190,7 +165,7 @@ func (e evidence) stillDamaged(f Finding, peers int) (Problem, bool) {
 	if !e.replicated || rewritten {
 		return "", false
 	}
-	if f.Problem == Zeroed && local.State == zeroed { // peers with the same hole may be clones of this member
+	if f.Problem == api.PageZeroed && local.State == zeroed { // peers with the same hole may be clones of this member
 		return f.Problem, true
 	}
 	peerAgrees := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == local.State && p.page(i).Content == local.Content })

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // Response.Samples begins with packedVersion. Each sample follows as its flags, its number of pages and
@@ -61,10 +62,10 @@ func unpack(b []byte) (samples []sample, err error) {
 		if b[0]&packedFailed != 0 {
 			x.failure = errPeerCannotRead
 		}
-		x.Pages = make([]page, b[1])
+		x.Pages = make([]api.Page, b[1])
 		b = b[packedHeadSize:]
 		for i := range x.Pages {
-			x.Pages[i] = page{State: pageState(b[0]), Logged: b[1] != 0, LSN: cluster.LSN(le.Uint64(b[2:])), Content: le.Uint32(b[10:]), Identity: le.Uint32(b[14:])}
+			x.Pages[i] = api.Page{State: api.PageState(b[0]), Logged: b[1] != 0, LSN: cluster.LSN(le.Uint64(b[2:])), Content: le.Uint32(b[10:]), Identity: le.Uint32(b[14:])}
 			b = b[packedPageSize:]
 		}
 		samples = append(samples, x)

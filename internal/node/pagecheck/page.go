@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -33,11 +34,8 @@ var (
 	zeroPage   [pageSize]byte
 )
 
-// pageState is what one block looks like on its own. The values travel between agents.
-type pageState uint8
-
 const (
-	absent pageState = iota // beyond the end of the relation
+	absent api.PageState = iota // beyond the end of the relation
 	zeroed
 	valid
 	badChecksum
@@ -46,35 +44,23 @@ const (
 	unreadable
 )
 
-// page summarizes one block.
-type page struct {
-	State pageState   `json:"s,omitempty"`
-	LSN   cluster.LSN `json:"l,omitempty"`
-	// Content is equal on all members that have the same version of the page.
-	Content uint32 `json:"c,omitempty"`
-	// Identity is equal for most versions of one heap page, and differs for other pages. It is 0 without checksums.
-	Identity uint32 `json:"k,omitempty"`
-	// Logged means that the page came from WAL or initdb, so every member gets it.
-	Logged bool `json:"w,omitempty"`
-}
-
-// isOtherVersionOf reports whether p and q are the same heap page at different LSNs.
-func (p page) isOtherVersionOf(q page) bool {
+// areVersionsOfOnePage reports whether p and q are the same heap page at different LSNs.
+func areVersionsOfOnePage(p api.Page, q api.Page) bool {
 	return p.Identity != 0 && p.Identity == q.Identity && p.LSN != q.LSN
 }
 
 // summarize checks one block as PostgreSQL does when it reads it. It takes pageSize bytes.
-func summarize(b []byte, block uint32, checksums bool) page {
+func summarize(b []byte, block uint32, checksums bool) api.Page {
 	flags, lower, upper, special := order.Uint16(b[10:]), int(order.Uint16(b[12:])), int(order.Uint16(b[14:])), int(order.Uint16(b[16:]))
 	switch {
 	case upper == 0 && bytes.Equal(b, zeroPage[:]):
-		return page{State: zeroed}
+		return api.Page{State: zeroed}
 	case upper != 0 && checksums && postgres.PageChecksum(b, block) != order.Uint16(b[8:]):
-		return page{State: badChecksum, Content: crc32.Checksum(b, castagnoli)}
+		return api.Page{State: badChecksum, Content: crc32.Checksum(b, castagnoli)}
 	case upper == 0 || flags&^validFlags != 0 || lower > upper || upper > special || special > pageSize || special%4 != 0:
-		return page{State: badHeader, Content: crc32.Checksum(b, castagnoli)}
+		return api.Page{State: badHeader, Content: crc32.Checksum(b, castagnoli)}
 	}
-	p := page{State: valid, LSN: cluster.LSN(order.Uint32(b))<<32 | cluster.LSN(order.Uint32(b[4:])), Content: uint32(special)}
+	p := api.Page{State: valid, LSN: cluster.LSN(order.Uint32(b))<<32 | cluster.LSN(order.Uint32(b[4:])), Content: uint32(special)}
 	heap := special == pageSize
 	btree := special == btreeSpecial && order.Uint16(b[pageSize-2:]) <= btreeMaxCycle && order.Uint16(b[pageSize-4:])&btreeNoItems == 0
 	if heap || btree {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
@@ -42,7 +43,7 @@ func TestSummarize(t *testing.T) {
 		data      []byte
 		block     uint32
 		checksums bool
-		state     pageState
+		state     api.PageState
 		same      bool
 	}{
 		{"intact", good, 7, true, valid, true},
@@ -63,35 +64,35 @@ func TestSummarize(t *testing.T) {
 
 func TestJudge(t *testing.T) {
 	const redo = 1000
-	of := func(p page) sample { return sample{chunk: chunk{Pages: []page{p}}, Redo: redo} }
-	version := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 0, true}) }
-	good, other, zero := version(500, 1), version(600, 2), of(page{State: zeroed})
-	kin := func(lsn cluster.LSN, content uint32) sample { return of(page{valid, lsn, content, 7, true}) }
+	of := func(p api.Page) sample { return sample{chunk: chunk{Pages: []api.Page{p}}, Redo: redo} }
+	version := func(lsn cluster.LSN, content uint32) sample { return of(api.Page{valid, lsn, content, 0, true}) }
+	good, other, zero := version(500, 1), version(600, 2), of(api.Page{State: zeroed})
+	kin := func(lsn cluster.LSN, content uint32) sample { return of(api.Page{valid, lsn, content, 7, true}) }
 	lagging := sample{chunk: good.chunk, Redo: 550}
 	for _, c := range []struct {
 		name  string
 		local sample
 		peers []sample
-		want  Problem
+		want  api.PageProblem
 	}{
 		{"equal", good, []sample{good, good}, ""},
 		{"only the LSN differs", good, []sample{version(600, 1)}, ""},
 		{"a peer has a later version", good, []sample{version(redo+1, 2)}, ""},
 		{"a peer has not written ours", other, []sample{lagging}, ""},
 		{"not written here yet", zero, []sample{version(redo+1, 1)}, ""},
-		{"extended without WAL", zero, []sample{of(page{State: valid})}, ""},
-		{"a peer is damaged", good, []sample{zero, of(page{State: badChecksum})}, ""},
+		{"extended without WAL", zero, []sample{of(api.Page{State: valid})}, ""},
+		{"a peer is damaged", good, []sample{zero, of(api.Page{State: badChecksum})}, ""},
 		{"a peer is outvoted", good, []sample{other, good}, ""},
-		{"zeroed", zero, []sample{zero, good}, Zeroed},
-		{"truncated", sample{Redo: redo}, []sample{good}, Truncated},
-		{"no file", sample{chunk: chunk{NoFile: true}, Redo: redo}, nil, Missing},
-		{"foreign", other, []sample{good, good}, Outvoted},
-		{"one against one", other, []sample{good}, Disputed},
-		{"a lost write", kin(500, 1), []sample{kin(600, 2)}, Outdated},
-		{"a write that two members lost", kin(500, 1), []sample{kin(500, 1), kin(600, 2)}, Outdated},
+		{"zeroed", zero, []sample{zero, good}, api.PageZeroed},
+		{"truncated", sample{Redo: redo}, []sample{good}, api.PageTruncated},
+		{"no file", sample{chunk: chunk{NoFile: true}, Redo: redo}, nil, api.PageMissing},
+		{"foreign", other, []sample{good, good}, api.PageOutvoted},
+		{"one against one", other, []sample{good}, api.PageDisputed},
+		{"a lost write", kin(500, 1), []sample{kin(600, 2)}, api.PageOutdated},
+		{"a write that two members lost", kin(500, 1), []sample{kin(500, 1), kin(600, 2)}, api.PageOutdated},
 		{"the only one with that write", kin(600, 2), []sample{kin(500, 1), kin(500, 1)}, ""},
-		{"three versions", other, []sample{good, version(700, 3)}, Disputed},
-		{"of another cluster", version(9000, 2), nil, Future},
+		{"three versions", other, []sample{good, version(700, 3)}, api.PageDisputed},
+		{"of another cluster", version(9000, 2), nil, api.PageFuture},
 	} {
 		e := evidence{local: c.local, peers: c.peers, walEnd: 2 * redo, replicated: true}
 		if got, _ := e.judge(0); got != c.want {
@@ -105,19 +106,19 @@ func TestJudge(t *testing.T) {
 }
 
 func TestDamageRemains(t *testing.T) {
-	zero, good := sample{chunk: chunk{Pages: []page{{State: zeroed}}}, Redo: 9}, sample{chunk: chunk{Pages: []page{{valid, 5, 1, 0, true}}}, Redo: 9}
+	zero, good := sample{chunk: chunk{Pages: []api.Page{{State: zeroed}}}, Redo: 9}, sample{chunk: chunk{Pages: []api.Page{{valid, 5, 1, 0, true}}}, Redo: 9}
 	gone := sample{Redo: 9}
 	for _, c := range []struct {
 		name    string
-		was     Finding
+		was     api.PageFinding
 		e       evidence
 		remains bool
 	}{
-		{"peers are silent", Finding{Problem: Truncated}, evidence{local: gone, replicated: true}, true},
-		{"peers have the same hole", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: zero, peers: []sample{zero}, replicated: true}, true},
-		{"vacuum truncated it", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: gone, peers: []sample{gone}, replicated: true}, false},
-		{"repaired", Finding{Problem: Zeroed, Page: zero.page(0)}, evidence{local: good, replicated: true}, false},
-		{"dropped", Finding{Problem: Truncated}, evidence{local: gone}, false},
+		{"peers are silent", api.PageFinding{Problem: api.PageTruncated}, evidence{local: gone, replicated: true}, true},
+		{"peers have the same hole", api.PageFinding{Problem: api.PageZeroed, Page: zero.page(0)}, evidence{local: zero, peers: []sample{zero}, replicated: true}, true},
+		{"vacuum truncated it", api.PageFinding{Problem: api.PageZeroed, Page: zero.page(0)}, evidence{local: gone, peers: []sample{gone}, replicated: true}, false},
+		{"repaired", api.PageFinding{Problem: api.PageZeroed, Page: zero.page(0)}, evidence{local: good, replicated: true}, false},
+		{"dropped", api.PageFinding{Problem: api.PageTruncated}, evidence{local: gone}, false},
 	} {
 		if _, got := c.e.stillDamaged(c.was, 2); got != c.remains {
 			t.Errorf("%s: remains is %t", c.name, got)
@@ -127,25 +128,25 @@ func TestDamageRemains(t *testing.T) {
 
 func TestOverwritten(t *testing.T) {
 	chain := []cluster.Branch{{Timeline: 1}, {Timeline: 2, Fork: 900}}
-	hole := Finding{Problem: Zeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500}
+	hole := api.PageFinding{Problem: api.PageZeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500}
 	at := func(lsn cluster.LSN) evidence {
-		return evidence{local: sample{chunk: chunk{Pages: []page{{State: valid, LSN: lsn, Identity: 7}}}}, replicated: true}
+		return evidence{local: sample{chunk: chunk{Pages: []api.Page{{State: valid, LSN: lsn, Identity: 7}}}}, replicated: true}
 	}
 	for _, c := range []struct {
 		name string
-		f    Finding
+		f    api.PageFinding
 		e    evidence
 		want bool
 	}{
 		{"reused", hole, at(600), true},
-		{"truncated by vacuum", Finding{Problem: Zeroed, PrimaryTimeline: 2, PrimaryWALEnd: 950}, evidence{replicated: true}, true},
+		{"truncated by vacuum", api.PageFinding{Problem: api.PageZeroed, PrimaryTimeline: 2, PrimaryWALEnd: 950}, evidence{replicated: true}, true},
 		{"truncated by the next primary", hole, evidence{replicated: true}, false},
 		{"repaired", hole, at(400), false},
 		{"replayed from the next primary", hole, at(950), false},
-		{"on a standby", Finding{Problem: Zeroed}, at(600), false},
+		{"on a standby", api.PageFinding{Problem: api.PageZeroed}, at(600), false},
 		{"dropped", hole, evidence{}, false},
-		{"unreadable, so written from a buffer", Finding{Problem: Checksum, PrimaryTimeline: 1, PrimaryWALEnd: 500}, at(600), false},
-		{"written from a good buffer", Finding{Problem: Zeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500, SoundPageIdentity: 7}, at(600), false},
+		{"unreadable, so written from a buffer", api.PageFinding{Problem: api.PageChecksum, PrimaryTimeline: 1, PrimaryWALEnd: 500}, at(600), false},
+		{"written from a good buffer", api.PageFinding{Problem: api.PageZeroed, PrimaryTimeline: 1, PrimaryWALEnd: 500, SoundPageIdentity: 7}, at(600), false},
 	} {
 		if got := c.e.showsOverwrite(c.f, chain); got != c.want {
 			t.Errorf("%s: got %t", c.name, got)
@@ -155,7 +156,7 @@ func TestOverwritten(t *testing.T) {
 
 func TestReadSegments(t *testing.T) {
 	d := dataDir{t.TempDir(), func(fn func() error) error { return fn() }}
-	const f = fork("pg_tblspc/9/PG_15_1/5/77")
+	const f = api.Fork("pg_tblspc/9/PG_15_1/5/77")
 	for _, block := range []uint32{0, segmentBlocks + chunkBlocks} {
 		if err := d.write(f, map[uint32][]byte{block: heapPage(block, 5, "x")}, block); err != nil {
 			t.Fatal(err)
@@ -165,13 +166,13 @@ func TestReadSegments(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(d.path, "pg_tblspc/9/PG_15_1/5/78"), partial, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for at, want := range map[Cursor][]pageState{
+	for at, want := range map[Cursor][]api.PageState{
 		{f, 0}:                           {valid, cutOff},
 		{f, segmentBlocks + chunkBlocks}: {valid, absent},
 		{"pg_tblspc/9/PG_15_1/5/78", 0}:  {valid, cutOff},
 	} {
 		c, err := d.read(at.Fork, at.Block, true, false)
-		if got := []pageState{c.page(0).State, c.page(1).State}; err != nil || !slices.Equal(got, want) {
+		if got := []api.PageState{c.page(0).State, c.page(1).State}; err != nil || !slices.Equal(got, want) {
 			t.Errorf("%v: got %v, %v", at, got, err)
 		}
 	}
@@ -223,8 +224,8 @@ func FuzzParseHint(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		if at, _ := parseHint(line); at.Fork != "" {
-			at.Fork.ids()
-			if !at.Fork.valid() || !filepath.IsLocal(string(at.Fork)) || at.Block%chunkBlocks != 0 {
+			forkIDs(at.Fork)
+			if !validFork(at.Fork) || !filepath.IsLocal(string(at.Fork)) || at.Block%chunkBlocks != 0 {
 				t.Errorf("got %v", at)
 			}
 		}
@@ -246,8 +247,8 @@ func FuzzParseState(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, text []byte) {
 		if x, err := parseState(text); err == nil {
 			for _, finding := range x.Findings {
-				if finding.Problem != Catalog {
-					finding.File.ids()
+				if finding.Problem != api.PageCatalog {
+					forkIDs(finding.File)
 				}
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -63,12 +64,12 @@ type Response struct {
 
 // Cursor is a place in the order in which forks are read.
 type Cursor struct {
-	Fork  fork   `json:"fork"`
-	Block uint32 `json:"block"`
+	Fork  api.Fork `json:"fork"`
+	Block uint32   `json:"block"`
 }
 
 func (c Cursor) validate() error {
-	if !c.Fork.valid() || c.Block%chunkBlocks != 0 {
+	if !validFork(c.Fork) || c.Block%chunkBlocks != 0 {
 		return fmt.Errorf("invalid file or block %v", c)
 	}
 	return nil

@@ -3,6 +3,8 @@ package pagecheck
 import (
 	"maps"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // maxBatchPages limits the pages and the files of one batch.
@@ -20,11 +22,11 @@ func readCost(pages int) int { return max(pages, 1) }
 // plan is the order in which a check reads the forks. Their sizes only say what is worth reading
 // together: a fork is read until it ends on every member.
 type plan struct {
-	forks []fork
-	sizes map[fork]int64
+	forks []api.Fork
+	sizes map[api.Fork]int64
 }
 
-func newPlan(sizes map[fork]int64) plan {
+func newPlan(sizes map[api.Fork]int64) plan {
 	return plan{forks: slices.Sorted(maps.Keys(sizes)), sizes: sizes}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -16,7 +17,7 @@ func TestReleasedFields(t *testing.T) {
 	s.Add(stateName, reflect.TypeFor[savedState]())
 	s.Add("request", reflect.TypeFor[Request]())
 	s.Add("response", reflect.TypeFor[Response]())
-	problems := released.Values("problem", Checksum, Header, Unreadable, Truncated, Missing, Zeroed, Future, Outdated, Outvoted, Disputed, Catalog)
+	problems := released.Values("problem", api.PageChecksum, api.PageHeader, api.PageUnreadable, api.PageTruncated, api.PageMissing, api.PageZeroed, api.PageFuture, api.PageOutdated, api.PageOutvoted, api.PageDisputed, api.PageCatalog)
 	released.Keeps(t, "fields/page-check.txt", append(s.Fields, problems...))
 }
 
@@ -36,7 +37,7 @@ func TestReleasedFindings(t *testing.T) {
 		if len(st.Damage) != 1 || st.Checks == 0 || st.Last.Bytes == 0 || st.Doubt.From.IsZero() {
 			t.Fatalf("status %+v", st)
 		}
-		if f := st.Damage[0]; f.Relation != "table public.t in database app" || f.Block != 3 || f.PrimaryTimeline == 0 || problemTexts[f.Problem] == "" {
+		if f := st.Damage[0]; f.Relation != "table public.t in database app" || f.Block != 3 || f.PrimaryTimeline == 0 || strings.HasSuffix(f.String(), " ") {
 			t.Errorf("finding %+v", f)
 		}
 		if p := s.Pages(); p.Of == 0 || p.Case == 0 || p.Damage == "" {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -33,12 +34,12 @@ func (s *Service) repair(ctx context.Context, from Cursor) (r Repair, err error)
 		return r, err
 	}
 	findings, began := s.Status().Damage, time.Now()
-	slices.SortFunc(findings, func(a, b Finding) int { return cmp.Compare(a.File, b.File) })
+	slices.SortFunc(findings, func(a, b api.PageFinding) int { return cmp.Compare(a.File, b.File) })
 	for _, f := range findings {
-		if f.Problem == Catalog || f.File < from.Fork {
+		if f.Problem == api.PageCatalog || f.File < from.Fork {
 			continue
 		}
-		at := f.chunk()
+		at := chunkOf(f)
 		if f.File == from.Fork {
 			at.Block = max(at.Block, from.Block-from.Block%chunkBlocks)
 		}
@@ -73,7 +74,7 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 	if e.local, err = s.sample(ctx, at, repairRate, false); err != nil {
 		return false, err
 	}
-	e.replicated = at.Fork.isMain() && !e.local.Unlogged
+	e.replicated = isMainFork(at.Fork) && !e.local.Unlogged
 	e.walEnd = st.End
 	if e.replicated {
 		e.peers = s.askPeers(ctx, st.Peers, Request{From: at, Rate: repairRate, Timeline: st.Timeline, After: e.local.Redo, Checkpoint: e.local.Redo, WithData: true})
@@ -89,11 +90,11 @@ func (s *Service) repairChunk(ctx context.Context, at Cursor, r *Repair) (last b
 		emptyAtPeer := slices.ContainsFunc(e.peers, func(p sample) bool { return !p.NoFile && p.page(0).State <= zeroed })
 		newerAtPeer := slices.ContainsFunc(e.peers, func(p sample) bool { return p.page(i).State == valid && p.page(i).LSN > e.local.Redo })
 		switch {
-		case at.Fork.isMap(), good < 0 && e.local.page(i).State == cutOff && zeroedAtPeer:
+		case isMapFork(at.Fork), good < 0 && e.local.page(i).State == cutOff && zeroedAtPeer:
 			blocks[at.Block+uint32(i)] = zeroPage[:]
 		case good >= 0 && len(e.peers[good].Data) >= (i+1)*pageSize:
 			blocks[at.Block+uint32(i)] = e.peers[good].Data[i*pageSize:][:pageSize]
-		case p == Missing && emptyAtPeer:
+		case p == api.PageMissing && emptyAtPeer:
 			create = true
 		case newerAtPeer:
 			// The page has changed since the redo point, so replay will write a full image of it.

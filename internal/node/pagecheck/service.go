@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/latch"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
@@ -84,20 +85,20 @@ type savedState struct {
 	Since       time.Time           `json:"since"` // when that data directory was first seen
 	Server      server              `json:"server"`
 
-	Running        *progress `json:"running,omitempty"`
-	CheckRequested bool      `json:"wanted,omitempty"` // another check, whatever the schedule
-	Last           Result    `json:"last,omitzero"`
-	Covers         []uint64  `json:"covers,omitempty"`  // see cluster.Pages
-	CleanAt        time.Time `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
+	Running        *progress     `json:"running,omitempty"`
+	CheckRequested bool          `json:"wanted,omitempty"` // another check, whatever the schedule
+	Last           api.PageCheck `json:"last,omitzero"`
+	Covers         []uint64      `json:"covers,omitempty"`  // see cluster.Pages
+	CleanAt        time.Time     `json:"clean_at,omitzero"` // the beginning of the last check that had a peer, if there is one, and found nothing
 
-	Findings       []Finding `json:"findings,omitempty"`
-	FoundAsPrimary []Finding `json:"watched,omitempty"`  // findings that may have been overwritten; see overwritten.go
-	Overflow       bool      `json:"overflow,omitempty"` // there were more than maxFindings
-	Case           uint64    `json:"case,omitempty"`     // identifies the present damage; 0 without any
+	Findings       []api.PageFinding `json:"findings,omitempty"`
+	FoundAsPrimary []api.PageFinding `json:"watched,omitempty"`  // findings that may have been overwritten; see overwritten.go
+	Overflow       bool              `json:"overflow,omitempty"` // there were more than maxFindings
+	Case           uint64            `json:"case,omitempty"`     // identifies the present damage; 0 without any
 	// OnProbation means that this directory has replaced a damaged one, and no complete check has found it sound yet.
 	OnProbation bool `json:"on_probation,omitempty"`
 
-	History
+	api.PageHistory
 }
 
 // progress is an unfinished check.
@@ -167,7 +168,7 @@ func parseState(text []byte) (x savedState, err error) {
 	if err := json.Unmarshal(text, &x); err != nil {
 		return x, err
 	}
-	invalid := func(f Finding) bool { return f.Problem != Catalog && !f.File.valid() }
+	invalid := func(f api.PageFinding) bool { return f.Problem != api.PageCatalog && !validFork(f.File) }
 	badFinding := slices.ContainsFunc(slices.Concat(x.Findings, x.FoundAsPrimary), invalid)
 	badCursor := x.Running != nil && x.Running.At.Block%chunkBlocks != 0
 	if x.Format != stateFormat || badFinding || badCursor {
@@ -294,7 +295,7 @@ func (s *Service) resetForDirectory(n cluster.Incarnation) {
 	s.update(func(v *savedState) {
 		if n != 0 && n != v.Incarnation {
 			checkAtOnce := v.CheckRequested || v.Case != 0 || v.Running != nil
-			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: checkAtOnce, OnProbation: v.Case != 0, FoundAsPrimary: v.FoundAsPrimary, History: v.History}
+			*v = savedState{Incarnation: n, Since: time.Now(), CheckRequested: checkAtOnce, OnProbation: v.Case != 0, FoundAsPrimary: v.FoundAsPrimary, PageHistory: v.PageHistory}
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 const (
@@ -36,12 +36,12 @@ type Source interface {
 	// Read is a linearizable read of the cluster state.
 	Read(context.Context) (cluster.ClusterState, error)
 	// Update returns what proxies need to know, except for what the hub adds.
-	Update() api.ProxyUpdate
+	Update() protocol.Update
 	// Logins returns the SCRAM verifiers of the roles that a pooler may admit.
-	Logins(context.Context) (*api.ProxyLogins, error)
+	Logins(context.Context) (*protocol.Logins, error)
 	// Full reports whether this member may have no free connection.
 	Full(context.Context) bool
-	// Transactions returns api.ProxyUpdate.Transactions.
+	// Transactions returns protocol.Update.Transactions.
 	Transactions(context.Context) []string
 	// Rejects reports whether pg_hba.conf admits nobody from an address.
 	Rejects(net.IP) bool
@@ -67,14 +67,14 @@ type Hub struct {
 	proxies      map[string]*entry // by credential and process
 	drain        uint64
 	drains       uint64
-	logins       *api.ProxyLogins // replaced when they change; nil while unknown
+	logins       *protocol.Logins // replaced when they change; nil while unknown
 	full         bool
-	transactions []string // see api.ProxyUpdate
-	disconnect   *api.ProxyDisconnect
+	transactions []string // see protocol.Update
+	disconnect   *protocol.Disconnect
 }
 
 type entry struct {
-	api.Proxy
+	protocol.Proxy
 	conns int
 }
 
@@ -106,7 +106,7 @@ func (h *Hub) notify() {
 }
 
 // Proxies lists the connected proxies and those that vanished recently.
-func (h *Hub) Proxies() (list []api.Proxy) {
+func (h *Hub) Proxies() (list []protocol.Proxy) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.prune()
@@ -115,7 +115,9 @@ func (h *Hub) Proxies() (list []api.Proxy) {
 		p.Connected = e.conns > 0
 		list = append(list, p)
 	}
-	slices.SortFunc(list, func(a, b api.Proxy) int { return cmp.Or(cmp.Compare(a.Label(), b.Label()), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(list, func(a, b protocol.Proxy) int {
+		return cmp.Or(cmp.Compare(a.Label(), b.Label()), cmp.Compare(a.ID, b.ID))
+	})
 	return list
 }
 
@@ -141,11 +143,11 @@ func (h *Hub) prune() {
 }
 
 // register returns nil if there are too many proxies. A restarted proxy replaces its former entry.
-func (h *Hub) register(name string, r api.ProxyReport) *entry {
+func (h *Hub) register(name string, r protocol.Report) *entry {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.prune()
-	key, p := name+"/"+r.ID, api.Proxy{Name: name, LastSeen: time.Now(), ProxyReport: r}
+	key, p := name+"/"+r.ID, protocol.Proxy{Name: name, LastSeen: time.Now(), Report: r}
 	for other, e := range h.proxies {
 		if other != key && (e.Label() == p.Label() && e.conns == 0 || e.conns == 0 && len(h.proxies) >= maxProxies) {
 			delete(h.proxies, other)
@@ -176,10 +178,10 @@ func (h *Hub) unregister(e *entry, revoked bool) {
 	wake(h.reported)
 }
 
-func (h *Hub) record(e *entry, r api.ProxyReport) {
+func (h *Hub) record(e *entry, r protocol.Report) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	e.ProxyReport, e.LastSeen = r, time.Now()
+	e.Report, e.LastSeen = r, time.Now()
 	wake(h.reported)
 }
 

@@ -15,7 +15,7 @@ import (
 	"unicode"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -59,7 +59,7 @@ type stream struct {
 	// confirmed is from a read that began after the proxy connected. Until there is one, the agent
 	// may be a deposed primary that does not know it yet, and may not know the newest credentials.
 	confirmed  cluster.ClusterState
-	sentLogins *api.ProxyLogins
+	sentLogins *protocol.Logins
 }
 
 func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
@@ -68,29 +68,29 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = raw.Close() })
 	s := &stream{Hub: h, conn: tls.Server(raw, h.tls)}
-	_ = raw.SetDeadline(time.Now().Add(api.ProxyTimeout))
-	lines := api.ProxyLines(s.conn, api.MaxProxyReport)
-	hello, err := api.ReadProxyMessage[api.ProxyHello](lines)
+	_ = raw.SetDeadline(time.Now().Add(protocol.Timeout))
+	lines := protocol.Lines(s.conn, protocol.MaxReport)
+	hello, err := protocol.Read[protocol.Hello](lines)
 	if err != nil {
 		h.log.Debug("proxy handshake failed", "from", raw.RemoteAddr(), "error", err)
 		return
 	}
-	s.tokenHash, s.pooled = api.HashProxyToken(hello.Token), hello.Report.Pooler != nil
+	s.tokenHash, s.pooled = protocol.HashToken(hello.Token), hello.Report.Pooler != nil
 	if certs := s.conn.ConnectionState().PeerCertificates; len(certs) > 0 {
 		s.member = cluster.Identity{Name: cluster.NodeID(certs[0].Subject.CommonName), ID: certs[0].Subject.SerialNumber}
 	}
 	s.confirm(ctx)
 	u, credential := s.next()
-	if hello.Protocol != api.ProxyProtocol {
-		u = api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &api.ProxyRefusal{
-			Text: fmt.Sprintf("the agent speaks protocol %d and the proxy %d: run the same version of holdfast on both", api.ProxyProtocol, hello.Protocol)}}
+	if hello.Protocol != protocol.Version {
+		u = protocol.Update{Protocol: protocol.Version, Refusal: &protocol.Refusal{
+			Text: fmt.Sprintf("the agent speaks protocol %d and the proxy %d: run the same version of holdfast on both", protocol.Version, hello.Protocol)}}
 	}
 	var e *entry
 	if u.Refusal == nil && hello.List {
-		u.Proxies = slices.DeleteFunc(h.Proxies(), func(p api.Proxy) bool { return p.Name != credential.Name })
+		u.Proxies = slices.DeleteFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Name != credential.Name })
 	} else if u.Refusal == nil {
 		if e = h.register(credential.Name, printable(hello.Report)); e == nil {
-			u = api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &api.ProxyRefusal{Text: fmt.Sprintf("the agent already serves %d proxies", maxProxies)}}
+			u = protocol.Update{Protocol: protocol.Version, Refusal: &protocol.Refusal{Text: fmt.Sprintf("the agent already serves %d proxies", maxProxies)}}
 		}
 	}
 	if e == nil {
@@ -102,8 +102,8 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 	reader.Go(func() {
 		defer cancel()
 		for {
-			_ = raw.SetReadDeadline(time.Now().Add(api.ProxyTimeout))
-			r, err := api.ReadProxyMessage[api.ProxyReport](lines)
+			_ = raw.SetReadDeadline(time.Now().Add(protocol.Timeout))
+			r, err := protocol.Read[protocol.Report](lines)
 			if err != nil {
 				return
 			}
@@ -117,7 +117,7 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 }
 
 // printable keeps a proxy's text from controlling the terminal that shows the status.
-func printable(r api.ProxyReport) api.ProxyReport {
+func printable(r protocol.Report) protocol.Report {
 	fields := []*string{&r.ID, &r.Host, &r.Version, &r.Listen, &r.ReadListen, &r.DirectListen, &r.Primary, &r.Problem}
 	if r.Pooler != nil {
 		fields = append(fields, &r.Pooler.Version)
@@ -162,7 +162,7 @@ func (s *stream) push(ctx context.Context) (revoked bool) {
 		if err := s.send(u); err != nil || u.Refusal != nil {
 			return u.Refusal != nil
 		}
-		delay := api.ProxyHeartbeat
+		delay := protocol.Heartbeat
 		if s.confirmed.Version == 0 {
 			delay = confirmRetry
 		}
@@ -178,13 +178,13 @@ func (s *stream) push(ctx context.Context) (revoked bool) {
 	}
 }
 
-func (s *stream) send(u api.ProxyUpdate) error {
-	_ = s.conn.SetWriteDeadline(time.Now().Add(api.ProxyTimeout))
+func (s *stream) send(u protocol.Update) error {
+	_ = s.conn.SetWriteDeadline(time.Now().Add(protocol.Timeout))
 	return json.NewEncoder(s.conn).Encode(u)
 }
 
 // next returns the update to send now, which is a refusal unless the proxy has a valid credential.
-func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
+func (s *stream) next() (protocol.Update, cluster.ProxyCredential) {
 	s.mu.Lock()
 	drain, full, disconnect, transactions := s.drain, s.full, s.disconnect, s.transactions // first: once a drain has ended, the update must show why
 	pools := 0
@@ -195,16 +195,16 @@ func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	}
 	s.mu.Unlock()
 	state, u := s.source.State(), s.source.Update()
-	u.Protocol, u.Drain, u.Full, u.Disconnect, u.Pools = api.ProxyProtocol, drain, full, disconnect, pools
+	u.Protocol, u.Drain, u.Full, u.Disconnect, u.Pools = protocol.Version, drain, full, disconnect, pools
 	u.Transactions = transactions
 	confirmed := s.confirmed.Version != 0
 	if s.confirmed.Version > state.Version {
 		state = s.confirmed
 	}
-	if latest := (api.ProxyTerm{Generation: state.Membership.Generation, Epoch: uint64(state.Epoch)}); !confirmed || latest.After(u.Term) {
+	if latest := (protocol.Term{Generation: state.Membership.Generation, Epoch: uint64(state.Epoch)}); !confirmed || latest.After(u.Term) {
 		u.Open = false
 	}
-	refusal := api.ProxyRefusal{Final: confirmed, Text: "this credential is revoked, or from another cluster: run `holdfast proxy issue NAME` on a member for a new one"}
+	refusal := protocol.Refusal{Final: confirmed, Text: "this credential is revoked, or from another cluster: run `holdfast proxy issue NAME` on a member for a new one"}
 	if s.member.Name != "" {
 		if u.Members.Admits(s.member) || state.Membership.Admits(s.member) {
 			return u, cluster.ProxyCredential{Name: string(s.member.Name)}
@@ -220,11 +220,11 @@ func (s *stream) next() (api.ProxyUpdate, cluster.ProxyCredential) {
 	if !confirmed {
 		refusal.Text = "the agent cannot check the credential without a Raft majority"
 	}
-	return api.ProxyUpdate{Protocol: api.ProxyProtocol, Refusal: &refusal, Term: u.Term}, cluster.ProxyCredential{}
+	return protocol.Update{Protocol: protocol.Version, Refusal: &refusal, Term: u.Term}, cluster.ProxyCredential{}
 }
 
 // newLogins returns the verifiers for these roles, or for all, unless the proxy has them already.
-func (s *stream) newLogins(roles []string) *api.ProxyLogins {
+func (s *stream) newLogins(roles []string) *protocol.Logins {
 	s.mu.Lock()
 	all := s.logins
 	s.mu.Unlock()
@@ -232,21 +232,21 @@ func (s *stream) newLogins(roles []string) *api.ProxyLogins {
 		return nil
 	}
 	s.sentLogins = all
-	allowed := &api.ProxyLogins{Verifiers: maps.Clone(all.Verifiers), NoLogin: maps.Clone(all.NoLogin), Excluded: maps.Clone(all.Excluded)}
+	allowed := &protocol.Logins{Verifiers: maps.Clone(all.Verifiers), NoLogin: maps.Clone(all.NoLogin), Excluded: maps.Clone(all.Excluded)}
 	for _, byRole := range []map[string]string{allowed.Verifiers, allowed.NoLogin, allowed.Excluded} {
 		maps.DeleteFunc(byRole, func(role, _ string) bool { return len(roles) > 0 && !slices.Contains(roles, role) })
 	}
 	return allowed
 }
 
-func sameLogins(a, b *api.ProxyLogins) bool {
+func sameLogins(a, b *protocol.Logins) bool {
 	return a != nil && b != nil && maps.Equal(a.Verifiers, b.Verifiers) && maps.Equal(a.NoLogin, b.NoLogin) && maps.Equal(a.Excluded, b.Excluded)
 }
 
 // checkFull counts the connections of the primary while there is a proxy, and those of a standby while
 // one has a read port. A proxy cannot see a refusal under TLS, or before a client comes.
 func (h *Hub) checkFull(ctx context.Context) {
-	full := slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && (p.ReadListen != "" || h.source.Update().Open) }) && h.source.Full(ctx)
+	full := slices.ContainsFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Connected && (p.ReadListen != "" || h.source.Update().Open) }) && h.source.Full(ctx)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if full != h.full {
@@ -258,7 +258,7 @@ func (h *Hub) checkFull(ctx context.Context) {
 // checkTransactions tells the read ports which sessions are inside a transaction, which TLS hides from them.
 func (h *Hub) checkTransactions(ctx context.Context) {
 	var open []string
-	if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.ReadListen != "" }) {
+	if slices.ContainsFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Connected && p.ReadListen != "" }) {
 		open = h.source.Transactions(ctx)
 	}
 	h.mu.Lock()
@@ -280,8 +280,8 @@ func (h *Hub) poll(ctx context.Context) {
 		}
 		h.checkFull(ctx)
 		h.checkTransactions(ctx)
-		var next *api.ProxyLogins
-		if slices.ContainsFunc(h.Proxies(), func(p api.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
+		var next *protocol.Logins
+		if slices.ContainsFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
 			logins, err := h.source.Logins(ctx)
 			if err != nil && !failing {
 				h.log.Warn("cannot read the roles for the proxies' poolers", "error", err)

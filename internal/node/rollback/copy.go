@@ -61,7 +61,7 @@ type restoreJob struct {
 	err      error
 }
 
-func (c *memberCopy) offered() *restored.Copy {
+func (c *memberCopy) offered() *api.RestoredCopy {
 	own := c.inst.Restored()
 	if c.withdrawn.Load() {
 		return nil
@@ -69,9 +69,9 @@ func (c *memberCopy) offered() *restored.Copy {
 	return own
 }
 
-func kindOf(err error) backup.FailureKind {
+func kindOf(err error) api.FailureKind {
 	if errors.Is(err, restored.ErrNoSpace) {
-		return backup.FailureNoSpace
+		return api.FailureNoSpace
 	}
 	return backup.KindOf(err)
 }
@@ -144,10 +144,10 @@ func (c *memberCopy) replace(ctx context.Context, q api.RollbackRequest, progres
 	for _, t := range at.Tablespaces {
 		plan.Tablespaces[t.OID] = t.Location
 	}
-	plan.Fill = func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (restored.Copy, error) {
+	plan.Fill = func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (api.RestoredCopy, error) {
 		r, err := c.backups.RestoreStandby(ctx, backup.RestoreOrder{Target: restore.Target{LSN: at.Stop}, Backup: at.Backup, Timeline: at.Follow, AgeIdentity: q.AgeIdentity,
 			Dir: dir, TablespacePrefix: tablespacePrefix, Tablespaces: tablespaces}, progress)
-		return restored.Copy{Version: c.obs.Latest().ClusterState.Version, Backup: r.Backup, Stop: cluster.LSN(at.Stop),
+		return api.RestoredCopy{Version: c.obs.Latest().ClusterState.Version, Backup: r.Backup, Stop: cluster.LSN(at.Stop),
 			End: cluster.Point{LastCommit: backup.Micros(r.LastCommit)}, Limits: r.Limits, Warnings: r.Warnings}, err
 	}
 	return c.inst.Restore(ctx, plan)
@@ -170,7 +170,7 @@ func (c *memberCopy) close() {
 }
 
 // confirm stops the preview, and returns the copy if it is unchanged.
-func (c *memberCopy) confirm(ctx context.Context) (*restored.Copy, error) {
+func (c *memberCopy) confirm(ctx context.Context) (*api.RestoredCopy, error) {
 	if c.offered() == nil { // a restore may hold the lock for long
 		return nil, nil
 	}

@@ -19,7 +19,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
@@ -76,7 +75,7 @@ func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (ap
 }
 
 // openPreview returns a session on the copy once that has replayed all of its WAL.
-func (c *memberCopy) openPreview(ctx context.Context, own *restored.Copy) (then *pgx.Conn, err error) {
+func (c *memberCopy) openPreview(ctx context.Context, own *api.RestoredCopy) (then *pgx.Conn, err error) {
 	if c.server == nil || c.server.Exited() {
 		if err := c.startPreview(ctx, own); err != nil {
 			return nil, fmt.Errorf("start a server on the copy: %w", err)
@@ -95,7 +94,7 @@ func (c *memberCopy) openPreview(ctx context.Context, own *restored.Copy) (then 
 	return nil, fmt.Errorf("the server on the copy has exited: %w", errors.Join(err, c.server.Wait()))
 }
 
-func (c *memberCopy) startPreview(ctx context.Context, own *restored.Copy) error {
+func (c *memberCopy) startPreview(ctx context.Context, own *api.RestoredCopy) error {
 	in, err := localpg.Find(ctx, c.proc.Options.BinDir, 0, c.proc.Options.OSUser)
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
@@ -70,7 +69,7 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 }
 
 // Restored returns the copy that this member offers, or nil. It does no I/O.
-func (rn *Runner) Restored() *restored.Copy {
+func (rn *Runner) Restored() *api.RestoredCopy {
 	if rn.copy == nil {
 		return nil
 	}

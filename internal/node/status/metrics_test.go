@@ -11,7 +11,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/proxyhub"
@@ -23,7 +22,7 @@ func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	p := &process.Process{Config: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, Alarms: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
 	a := &Reporter{proc: p, store: &store.Store{}, obs: observe.New("n", p.Config.State, p.Alarms, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil), PendingEdits: func() (bool, []string) { return false, nil },
 		Certificates: func() []api.Certificate { return nil }, Flushing: func() bool { return false }, RecoveryAbandoned: func() string { return "" },
-		Restored: func() *restored.Copy { return nil }}}
+		Restored: func() *api.RestoredCopy { return nil }}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
 		a.proc.Alarms.Set(alarm.HookFailed, step.text)
 		if got := a.Local().Alarms["hook-failed"]; got != step.text {

@@ -10,8 +10,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
-	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -21,8 +19,8 @@ func TestReleasedConditionalMetrics(t *testing.T) {
 	l := api.Local{
 		Known:        true,
 		ClusterState: cluster.ClusterState{Degraded: cluster.Degraded{LSN: 1, Wall: 1}},
-		Archive:      backup.Status{URL: "file:///archive", CopyURL: "file:///copy", LagSeconds: new(1.0)},
-		Disks:        []diskusage.Volume{{Name: "wal", DaysUntilFull: new(1.0)}},
+		Archive:      api.ArchiveStatus{URL: "file:///archive", CopyURL: "file:///copy", LagSeconds: new(1.0)},
+		MemberReport: api.MemberReport{Disks: []api.Volume{{Name: "wal", DaysUntilFull: new(1.0)}}},
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(prometheus.CollectorFunc(func(samples chan<- prometheus.Metric) {

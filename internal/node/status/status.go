@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
 	"github.com/holdfast-db/holdfast/internal/node/instance"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/pagecheck"
 	"github.com/holdfast-db/holdfast/internal/node/process"
@@ -50,10 +49,10 @@ type Sources struct {
 	Unlogged          func() []string
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
-	PostgresUpdate    func() string         // see api.Local
-	Restored          func() *restored.Copy // the copy that a rollback may elect
-	Flushing          func() bool           // a restartpoint for a major upgrade is running
-	RecoveryAbandoned func() string         // why the last recovery was rolled back
+	PostgresUpdate    func() string            // see api.Local
+	Restored          func() *api.RestoredCopy // the copy that a rollback may elect
+	Flushing          func() bool              // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string            // why the last recovery was rolled back
 }
 
 // New returns a Reporter. Its Notifications are not running yet.
@@ -68,8 +67,8 @@ func (r *Reporter) Local() api.Local {
 	v := r.obs.Latest()
 	self, _ := v.ClusterState.Node(r.proc.Self)
 	l := api.Local{Node: r.proc.Self, Version: r.proc.Options.Version, Since: r.proc.Started, Known: v.Known, ClusterState: v.ClusterState, Leads: v.Leads, Voter: self.Voter,
-		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.Postgres, Alarms: r.obs.ActiveAlarms(), Startup: v.Startup, Failed: v.Failed,
-		Disks: r.sources.Disks.Volumes(), Certificates: r.sources.Certificates()}
+		Phase: v.Phase, Open: v.Open, Promise: v.Promise, Postgres: v.Postgres, Alarms: r.obs.ActiveAlarms(), Startup: v.Startup}
+	l.Failed, l.Disks, l.Certificates = v.Failed, r.sources.Disks.Volumes(), r.sources.Certificates()
 	l.Recovering, l.RecoveryAbandoned = r.proc.Recovering(), r.sources.RecoveryAbandoned()
 	if !v.Known {
 		l.WithoutStateFor = time.Since(r.proc.Started)

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/text/pagestyle"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -140,7 +141,7 @@ func memberBox(s api.Status, m api.Member) box {
 	return b
 }
 
-func proxyBox(p api.Proxy) box {
+func proxyBox(p protocol.Proxy) box {
 	b := box{Name: p.Name, Role: "proxy on " + p.Host, State: "routing to " + p.Primary, Class: "held", Facts: []string{fmt.Sprintf("%d sessions, %d waiting", p.Sessions, p.Waiting), p.Listen}}
 	if !p.Connected {
 		b.State, b.Class, b.Facts = "not connected", "unknown", []string{"last seen " + when(p.LastSeen)}

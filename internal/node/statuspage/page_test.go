@@ -9,11 +9,12 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func TestNamesStayText(t *testing.T) {
 	const name = "<script>`<img src=x>`</script>"
-	s := api.Status{Cluster: name, Known: true, Warnings: []string{name}, Waiting: []string{name}, Proxies: []api.Proxy{{Name: name}},
+	s := api.Status{Cluster: name, Known: true, Warnings: []string{name}, Waiting: []string{name}, Proxies: []protocol.Proxy{{Name: name}},
 		Members: []api.Member{{Node: name, Zone: name, Answers: true, Alarms: alarm.Active{"disk": name}}}}
 	var b strings.Builder
 	if err := Write(&b, s, time.Now()); err != nil || strings.Contains(b.String(), "<script") || strings.Contains(b.String(), "<img") {

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // timeline places the restorable ranges and the backups between Begin and now.
@@ -27,7 +26,7 @@ func newTimeline(s api.Status, now time.Time) *timeline {
 		return nil
 	}
 	if o == nil || len(o.Ranges) == 0 { // only the primary knows more
-		o = &backup.Overview{Ranges: []backup.Span{{From: a.RestorableFrom, To: a.LastBackup}}, Backups: []backup.Listed{{ID: a.LastBackupID, Finished: a.LastBackup, Restorable: true}}}
+		o = &api.BackupOverview{Ranges: []api.RestorableSpan{{From: a.RestorableFrom, To: a.LastBackup}}, Backups: []api.ListedBackup{{ID: a.LastBackupID, Finished: a.LastBackup, Restorable: true}}}
 	}
 	t := &timeline{Begin: o.Ranges[0].From}
 	percent := func(at time.Time) float64 {

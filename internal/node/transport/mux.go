@@ -16,7 +16,7 @@ const (
 	Raft     = 'r'
 	Messages = 'm'
 	Requests = 'h'
-	Proxies  = 'p' // api.ProxyConnection
+	Proxies  = 'p' // protocol.Connection
 
 	callBacks = 'c' // see callback.go
 )

@@ -136,13 +136,13 @@ func (u *Upgrader) checkMembers(ctx context.Context, r cluster.ClusterState, bin
 		})
 	}
 	all[0].Node = string(u.proc.Self)
-	own, all[0].UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin, rehearse)
+	own, all[0].UpgradeVerdict = u.inst.PrepareUpgrade(ctx, bin, rehearse)
 	asked.Wait()
 	for i := range all {
 		if m := &all[i]; len(m.Problems) == 0 && all[0].To != 0 && m.To != all[0].To {
 			m.Problems = []string{fmt.Sprintf("%s has PostgreSQL %d, and %d on the primary: install the same version", bin, m.To, all[0].To)}
 		} else if len(m.Problems) == 0 {
-			m.Problems = m.SortsDifferently(all[0].UpgradeCheck)
+			m.Problems = m.SortsDifferently(all[0].UpgradeVerdict)
 		}
 	}
 	return all, own
@@ -156,7 +156,7 @@ func (u *Upgrader) checkStandby(ctx context.Context, bin string) (m api.UpgradeM
 		err = u.discard(ctx)
 	}
 	if err == nil {
-		_, m.UpgradeCheck = u.inst.PrepareUpgrade(ctx, bin, false)
+		_, m.UpgradeVerdict = u.inst.PrepareUpgrade(ctx, bin, false)
 		err = u.discard(context.WithoutCancel(ctx))
 	}
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/goccy/go-yaml"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
-	"github.com/holdfast-db/holdfast/internal/node/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 

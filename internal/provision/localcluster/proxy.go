@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -42,7 +42,7 @@ func (c *Cluster) startProxy(ctx context.Context) error {
 	defer cancel()
 	err := wait.Until(ctx, pollInterval/4, func() bool {
 		s, _ := c.Status(ctx)
-		return p.exited() || slices.ContainsFunc(s.Proxies, func(x api.Proxy) bool { return x.Listen == p.Address && x.Connected && x.Problem == "" })
+		return p.exited() || slices.ContainsFunc(s.Proxies, func(x protocol.Proxy) bool { return x.Listen == p.Address && x.Connected && x.Problem == "" })
 	})
 	return cmp.Or(p.exitError(), err)
 }

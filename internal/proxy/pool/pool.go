@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -54,7 +54,7 @@ type Pool struct {
 	work   sync.WaitGroup
 
 	hasLogins chan struct{}
-	logins    atomic.Pointer[api.ProxyLogins]
+	logins    atomic.Pointer[protocol.Logins]
 	status    atomic.Pointer[Status]
 	// These admit connections beyond the limits.
 	probing   *semaphore.Weighted // see client.probe
@@ -104,7 +104,7 @@ func (p *Pool) update(change func()) {
 }
 
 // SetLogins replaces the roles that may log in.
-func (p *Pool) SetLogins(logins *api.ProxyLogins) {
+func (p *Pool) SetLogins(logins *protocol.Logins) {
 	if p.logins.Swap(logins) == nil {
 		close(p.hasLogins)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
@@ -37,17 +38,8 @@ const (
 	Patience = 30 * time.Second
 )
 
-// Progress is the progress of a standby that replays WAL before it can stream.
-type Progress struct {
-	Done        int64  `json:"done_bytes"`
-	Total       int64  `json:"total_bytes"`            // grows with the primary's WAL
-	SecondsLeft int64  `json:"seconds_left,omitempty"` // 0 until replay is seen to gain on the primary
-	Archive     bool   `json:"archive,omitempty"`      // WAL comes from the archive
-	Blocked     string `json:"blocked,omitempty"`      // why no WAL arrives, once replay has none left
-}
-
 // CatchingUp returns the progress of a running catch-up, or nil.
-func (cu *Manager) CatchingUp() *Progress {
+func (cu *Manager) CatchingUp() *api.CatchUp {
 	if r := cu.current.Load(); r != nil && r.ctx.Err() == nil {
 		return r.progress.Load()
 	}
@@ -85,7 +77,7 @@ type catchUpRun struct {
 	spooler  *spooler
 	busyAt   atomic.Int64 // when replay last had WAL left, in nanoseconds since processStart
 	refused  atomic.Bool  // the fetched WAL does not continue the local WAL
-	progress atomic.Pointer[Progress]
+	progress atomic.Pointer[api.CatchUp]
 
 	// Used only by run.
 	fed, trimmed wal.LSN
@@ -192,7 +184,7 @@ func (r *catchUpRun) trim(h xlog.History, end, size wal.LSN) {
 func (r *catchUpRun) report(replaying wal.Segment, starved bool) {
 	target := wal.LSN(r.spooler.primaryEnd.Load())
 	if why := r.spooler.failure.Load(); why != nil && starved && target > replaying.End {
-		r.progress.Store(&Progress{Total: int64(target - replaying.Start), Blocked: *why})
+		r.progress.Store(&api.CatchUp{Total: int64(target - replaying.Start), Blocked: *why})
 		return
 	}
 	if target <= replaying.End+replaying.Size() || r.spooler.hopeless.Load() || r.refused.Load() {
@@ -203,7 +195,7 @@ func (r *catchUpRun) report(replaying wal.Segment, starved bool) {
 	if r.startedAt.IsZero() || replaying.Start < r.start {
 		r.start, r.lag, r.startedAt = replaying.Start, lag, time.Now()
 	}
-	p := &Progress{Done: int64(replaying.Start - r.start), Total: int64(target - r.start), Archive: r.spooler.fromArchive.Load()}
+	p := &api.CatchUp{Done: int64(replaying.Start - r.start), Total: int64(target - r.start), Archive: r.spooler.fromArchive.Load()}
 	if lag < r.lag {
 		p.SecondsLeft = 1 + int64(time.Since(r.startedAt).Seconds()*float64(lag)/float64(r.lag-lag))
 	}

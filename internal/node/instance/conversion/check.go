@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
@@ -26,37 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
-// UpgradeCheck is one member's verdict on a major upgrade.
-type UpgradeCheck struct {
-	From     int      `json:"from"`
-	To       int      `json:"to"`
-	Problems []string `json:"problems,omitempty"`
-	Warnings []string `json:"warnings,omitempty"`
-	Unlogged []string `json:"unlogged_tables,omitempty"` // those with rows, which a rollback may empty
-
-	Size int64 `json:"size_bytes"` // of its databases
-	Free int64 `json:"free_bytes"` // beside its data directory
-
-	Rehearsed *Rehearsed `json:"rehearsed,omitempty"` // on a primary that has passed
-	// Collations has the new version's collation version for each provider that indexes depend on.
-	Collations map[string]string `json:"collations,omitempty"`
-}
-
-// SortsDifferently returns the problems of a standby whose new version would not sort as the primary's.
-func (c UpgradeCheck) SortsDifferently(primary UpgradeCheck) (problems []string) {
-	for _, provider := range slices.Sorted(maps.Keys(c.Collations)) {
-		if want, used := primary.Collations[provider]; used && c.Collations[provider] != want {
-			problems = append(problems, fmt.Sprintf("PostgreSQL %d has the %s collation version %s, and %s on the primary, so indexes would miss rows here: install the same build and OS release",
-				c.To, provider, c.Collations[provider], want))
-		}
-	}
-	return problems
-}
-
-// FitsTwice reports whether a clone fits beside the old data directory.
-func (c UpgradeCheck) FitsTwice() bool { return c.Free > c.Size+max(256<<20, c.Size/20) }
-
-func (c *UpgradeCheck) add(err error) (failed bool) {
+func addProblem(c *api.UpgradeVerdict, err error) (failed bool) {
 	if err != nil {
 		c.Problems = append(c.Problems, err.Error())
 	}
@@ -69,20 +39,20 @@ var plainPath = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 // PrepareUpgrade checks this member for an upgrade to the programs in bin, and leaves the
 // running server alone. The caller must call DiscardConversion before, and after unless it runs
 // the result. That is nil if there are problems, or if nothing was rehearsed.
-func (up *Upgrader) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, UpgradeCheck) {
+func (up *Upgrader) PrepareUpgrade(ctx context.Context, bin string, rehearse bool) (*Conversion, api.UpgradeVerdict) {
 	c := &Conversion{old: up, next: up.Sibling(up.staging.UpgradeDir(), bin, 0)}
-	check := UpgradeCheck{From: up.Major}
+	check := api.UpgradeVerdict{From: up.Major}
 	err := c.checkPrograms(ctx)
 	check.To = c.next.Major
-	if check.add(err) {
+	if addProblem(&check, err) {
 		return nil, check
 	}
 	superuser, err := c.inspect(ctx)
-	if check.add(err) {
+	if addProblem(&check, err) {
 		return nil, check
 	}
 	check.Size = c.from.Size
-	if check.Free, err = diskspace.FreeFor(up.DataDir); check.add(cmp.Or(err, c.checkDisk(check.Free))) || check.add(c.initdb(ctx, c.next)) {
+	if check.Free, err = diskspace.FreeFor(up.DataDir); addProblem(&check, cmp.Or(err, c.checkDisk(check.Free))) || addProblem(&check, c.initdb(ctx, c.next)) {
 		return nil, check
 	}
 	c.checkObjects(&check)
@@ -90,7 +60,7 @@ func (up *Upgrader) PrepareUpgrade(ctx context.Context, bin string, rehearse boo
 	if c.checkSettings(ctx, &check) {
 		c.checkExtensions(ctx, &check)
 		check.Collations, err = c.collationVersions(ctx)
-		check.add(err)
+		addProblem(&check, err)
 	}
 	if rehearse && len(check.Problems) == 0 {
 		c.rehearse(ctx, superuser, &check)
@@ -114,8 +84,8 @@ func (c *Conversion) inspect(ctx context.Context) (*pgx.ConnConfig, error) {
 
 // Recheck reads the facts again, and returns the obstacles that have appeared during the rehearsal.
 func (c *Conversion) Recheck(ctx context.Context) (problems []string) {
-	var check UpgradeCheck
-	if _, err := c.inspect(ctx); !check.add(err) {
+	var check api.UpgradeVerdict
+	if _, err := c.inspect(ctx); !addProblem(&check, err) {
 		c.checkObjects(&check)
 	}
 	return check.Problems
@@ -156,7 +126,7 @@ func (c *Conversion) checkDisk(free int64) error {
 }
 
 // checkObjects names what pg_upgrade would refuse without naming it, or drop without a word.
-func (c *Conversion) checkObjects(check *UpgradeCheck) {
+func (c *Conversion) checkObjects(check *api.UpgradeVerdict) {
 	if !c.from.Primary {
 		return
 	}
@@ -193,7 +163,7 @@ func (c *Conversion) checkObjects(check *UpgradeCheck) {
 	}
 }
 
-func (c *Conversion) checkDatabase(d pgupgrade.Database, check *UpgradeCheck) {
+func (c *Conversion) checkDatabase(d pgupgrade.Database, check *api.UpgradeVerdict) {
 	note := func(into *[]string, names []string, format string) {
 		if len(names) > 0 {
 			*into = append(*into, "in database "+d.Name+", "+fmt.Sprintf(format, strings.Join(names, ", ")))
@@ -215,7 +185,7 @@ func (c *Conversion) checkDatabase(d pgupgrade.Database, check *UpgradeCheck) {
 	}
 }
 
-func (c *Conversion) checkSettings(ctx context.Context, check *UpgradeCheck) (ok bool) {
+func (c *Conversion) checkSettings(ctx context.Context, check *api.UpgradeVerdict) (ok bool) {
 	own := c.old.config.UserConfig()
 	var problems []string
 	err := startcheck.NewProbe(c.next, pgconf.NextStart(c.next, own), c.old.postmaster.RunningPID()).ParseAndRun(ctx)
@@ -226,22 +196,22 @@ func (c *Conversion) checkSettings(ctx context.Context, check *UpgradeCheck) (ok
 		problems = append(problems, strings.ReplaceAll(err.Error(), c.next.DataDir, c.old.DataDir))
 	}
 	for _, p := range problems {
-		check.add(fmt.Errorf("the settings do not work with PostgreSQL %d: %s. Change them with `holdfast config set` or `unset`, or where they are set", c.next.Major, strings.TrimSuffix(p, ".")))
+		addProblem(check, fmt.Errorf("the settings do not work with PostgreSQL %d: %s. Change them with `holdfast config set` or `unset`, or where they are set", c.next.Major, strings.TrimSuffix(p, ".")))
 	}
 	return len(problems) == 0
 }
 
 // checkExtensions asks the new version for every extension and library in use. pg_upgrade checks
 // only libraries, and only on the primary.
-func (c *Conversion) checkExtensions(ctx context.Context, check *UpgradeCheck) {
+func (c *Conversion) checkExtensions(ctx context.Context, check *api.UpgradeVerdict) {
 	available, err := c.askNew(ctx, "SELECT name, default_version FROM pg_available_extensions")
-	if check.add(err) {
+	if addProblem(check, err) {
 		return
 	}
 	missing := false
 	for _, x := range c.from.Extensions {
 		if version, ok := available[x.Name]; !ok {
-			missing = check.add(fmt.Errorf("database %s uses the extension %s, which PostgreSQL %d lacks: install it, or drop it", x.Database, x.Name, c.next.Major))
+			missing = addProblem(check, fmt.Errorf("database %s uses the extension %s, which PostgreSQL %d lacks: install it, or drop it", x.Database, x.Name, c.next.Major))
 		} else if version != x.Version && c.from.Primary {
 			text := fmt.Sprintf("afterwards, run ALTER EXTENSION %s UPDATE in database %s (%s to %s)", pgx.Identifier{x.Name}.Sanitize(), x.Database, x.Version, version)
 			if len(x.Granted) > 0 {
@@ -254,13 +224,13 @@ func (c *Conversion) checkExtensions(ctx context.Context, check *UpgradeCheck) {
 		return
 	}
 	if err := c.load(ctx, c.from.Libraries); err != nil {
-		check.add(fmt.Errorf("PostgreSQL %d cannot load a library that functions use: %w: install it, or drop them", c.next.Major, err))
+		addProblem(check, fmt.Errorf("PostgreSQL %d cannot load a library that functions use: %w: install it, or drop them", c.next.Major, err))
 	}
 	if c.from.Primary { // the rehearsal names the role
 		return
 	}
 	if err := c.load(ctx, c.from.Preloads); err != nil {
-		check.add(fmt.Errorf("PostgreSQL %d cannot load a library that a role or a database preloads: %w: install it, or reset that setting", c.next.Major, err))
+		addProblem(check, fmt.Errorf("PostgreSQL %d cannot load a library that a role or a database preloads: %w: install it, or reset that setting", c.next.Major, err))
 	}
 }
 

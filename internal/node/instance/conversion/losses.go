@@ -4,16 +4,18 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // checkLosses names what the upgrade, or its rollback, cannot keep on the primary.
-func (c *Conversion) checkLosses(ctx context.Context, check *UpgradeCheck) {
+func (c *Conversion) checkLosses(ctx context.Context, check *api.UpgradeVerdict) {
 	if !c.from.Primary {
 		return
 	}
 	var err error
 	if check.Unlogged, err = c.old.databases.UnloggedTables(ctx); err != nil {
-		check.add(fmt.Errorf("cannot list the unlogged tables: %w", err))
+		addProblem(check, fmt.Errorf("cannot list the unlogged tables: %w", err))
 	}
 	if c.from.CommitTimestamps {
 		check.Warnings = append(check.Warnings, "the upgrade discards commit timestamps, so pg_xact_commit_timestamp() returns NULL for earlier transactions. "+

@@ -12,57 +12,48 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 )
 
-// Rehearsed is what an upgrade of a copy without rows has shown.
-type Rehearsed struct {
-	Seconds      float64  `json:"seconds"`
-	Files        int      `json:"files"`                   // in the data directory
-	CatalogBytes int64    `json:"catalog_bytes,omitempty"` // that standbys receive even if they link
-	Copies       bool     `json:"copies,omitempty"`        // the upgrade copies the files, to rebuild indexes
-	ReindexBytes int64    `json:"reindex_bytes,omitempty"` // that this reads
-	Notes        []string `json:"notes,omitempty"`         // about those indexes
-}
-
 // rehearse upgrades a copy of the primary's schema, exactly as Run would upgrade the real directory.
-func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, check *UpgradeCheck) {
-	defer func() { check.add(c.old.staging.DiscardRehearsal()) }()
+func (c *Conversion) rehearse(ctx context.Context, superuser *pgx.ConnConfig, check *api.UpgradeVerdict) {
+	defer func() { addProblem(check, c.old.staging.DiscardRehearsal()) }()
 	job, files, err := c.copySchema(ctx, superuser)
 	for tries := 1; errors.Is(err, pgupgrade.ErrSchemaChanged) && tries < 3; tries++ {
 		job, files, err = c.copySchema(ctx, superuser)
 	}
 	if err != nil {
-		check.add(fmt.Errorf("cannot copy the schema for a rehearsal: %w", err))
+		addProblem(check, fmt.Errorf("cannot copy the schema for a rehearsal: %w", err))
 		return
 	}
 	job.Note = func(text string) { check.Warnings = append(check.Warnings, text) }
 	began := time.Now()
-	if check.add(job.Upgrade(ctx)) {
+	if addProblem(check, job.Upgrade(ctx)) {
 		return
 	}
 	resorts, err := job.Finish(ctx)
 	if joined, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // each is a problem of its own
 		for _, err := range joined.Unwrap() {
-			check.add(err)
+			addProblem(check, err)
 		}
 		return
-	} else if check.add(err) {
+	} else if addProblem(check, err) {
 		return
 	}
 	c.copies = len(resorts) > 0
-	check.Rehearsed = &Rehearsed{Seconds: time.Since(began).Seconds(), Files: files, CatalogBytes: c.from.CatalogSize, Copies: c.copies}
+	check.Rehearsed = &api.Rehearsed{Seconds: time.Since(began).Seconds(), Files: files, CatalogBytes: c.from.CatalogSize, Copies: c.copies}
 	for _, r := range resorts {
 		check.Rehearsed.Notes = append(check.Rehearsed.Notes, describeResort(r))
 		bytes, err := r.Bytes(ctx, superuser)
-		check.add(err)
+		addProblem(check, err)
 		check.Rehearsed.ReindexBytes += bytes
 	}
 	if c.copies {
-		check.add(c.checkCopySpace())
+		addProblem(check, c.checkCopySpace())
 	}
 }
 

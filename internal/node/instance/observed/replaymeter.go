@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 const (
@@ -15,8 +16,6 @@ const (
 	replayMemory = 2 * time.Second
 	// replayStale is when a sample, or the last progress of replay, says nothing about the present.
 	replayStale = 3 * time.Second
-	// TrivialBacklog is so little WAL that its replay takes no time worth measuring, in bytes.
-	TrivialBacklog = 1 << 20
 )
 
 // ReplayMeter estimates how long a standby needs to replay the WAL that it has. Only a standby
@@ -60,7 +59,7 @@ func (m *ReplayMeter) Estimate() (time.Duration, bool) {
 	switch {
 	case m.At.IsZero():
 		return 0, false
-	case !m.Behind && backlog <= TrivialBacklog:
+	case !m.Behind && backlog <= api.TrivialBacklog:
 		return 0, true
 	case m.bytes < 1 || m.Stalled() || !m.Behind && backlog > m.bytes: // one that kept up shows only a lower bound of its rate
 		return 0, false
@@ -136,17 +135,9 @@ func (w *replayWatch) Current() ReplayMeter {
 	return w.meter
 }
 
-// Replay describes the WAL that a promotion would wait for.
-type Replay struct {
-	// Seconds is how long this standby needs to replay what it has. It is nil if that is unknown.
-	Seconds *float64 `json:"seconds,omitempty"`
-	// CommitDelay is how long this primary delays each commit, so that standbys keep up, in seconds.
-	CommitDelay float64 `json:"commit_delay_seconds,omitempty"`
-}
-
 // ReplayStatus returns the latest measurements. It does not block.
-func (ob *State) ReplayStatus(commitDelay time.Duration) *Replay {
-	r, meter := &Replay{CommitDelay: commitDelay.Seconds()}, ob.Replay.Current()
+func (ob *State) ReplayStatus(commitDelay time.Duration) *api.Replay {
+	r, meter := &api.Replay{CommitDelay: commitDelay.Seconds()}, ob.Replay.Current()
 	if seen, _ := ob.Last(); seen.Running && !seen.Primary {
 		if takes, known := meter.Estimate(); known {
 			r.Seconds = new(takes.Round(time.Millisecond).Seconds())

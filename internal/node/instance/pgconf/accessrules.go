@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
-	"github.com/holdfast-db/holdfast/internal/node/instance/hba"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 )
 
 // AccessMode says who may connect.

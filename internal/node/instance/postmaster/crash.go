@@ -12,16 +12,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-// Crash is the end of Postgres because a signal killed one of its processes.
-type Crash struct {
-	At   time.Time `json:"at"`
-	Text string    `json:"text"` // one sentence, without the query
-}
-
 // LastCrash returns the latest crash since the agent started, or nil. It does not block.
-func (pm *Postmaster) LastCrash() *Crash { return pm.lastCrash.Load() }
+func (pm *Postmaster) LastCrash() *api.Crash { return pm.lastCrash.Load() }
 
 // CountOOMKills lets a later crash be attributed to the kernel. Call it every few seconds.
 func (pm *Postmaster) CountOOMKills() { pm.oomKills.poll() }
@@ -90,7 +86,7 @@ func (pm *Postmaster) watchCrash(s *Server, exit <-chan *unix.WaitStatus) {
 			return
 		}
 	}
-	crash := &Crash{At: at, Text: k.describe(pm.oomKills.poll())}
+	crash := &api.Crash{At: at, Text: k.describe(pm.oomKills.poll())}
 	pm.Log.Error("Postgres crashed", "cause", crash.Text)
 	pm.lastCrash.Store(crash)
 }

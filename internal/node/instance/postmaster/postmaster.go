@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
@@ -44,7 +45,7 @@ type Postmaster struct {
 	mu      sync.Mutex
 	blocked string // processes that delay a stop
 
-	lastCrash atomic.Pointer[Crash]
+	lastCrash atomic.Pointer[api.Crash]
 	oomKills  oomWatch
 }
 

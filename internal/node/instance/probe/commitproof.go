@@ -3,19 +3,12 @@ package probe
 import (
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // commitProofAge is how long a commit counts as proof that the next one would succeed.
 const commitProofAge = 10 * time.Second
-
-// Unproven says why a primary has no recent proof of a commit.
-type Unproven string
-
-// The reasons. The zero value means that there is proof.
-const (
-	ProbesFail    Unproven = "probes-fail"    // Postgres or its disk hangs or fails
-	ProbesRefused Unproven = "probes-refused" // Postgres answers, but not with the agent's commit
-)
 
 // commitProof remembers the last commit that the prober saw.
 type commitProof struct {
@@ -35,20 +28,20 @@ func (p *commitProof) record(healthy, committed bool, now time.Time) {
 }
 
 // missing also takes the time of the last commit that was no probe.
-func (p *commitProof) missing(wroteAt, now time.Time) Unproven {
+func (p *commitProof) missing(wroteAt, now time.Time) api.Unproven {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case min(now.Sub(p.at), now.Sub(wroteAt)) < commitProofAge:
 		return ""
 	case p.failing:
-		return ProbesFail
+		return api.ProbesFail
 	}
-	return ProbesRefused
+	return api.ProbesRefused
 }
 
 // Unproven is meaningful only on a primary that admits clients.
-func (pb *Prober) Unproven() Unproven {
+func (pb *Prober) Unproven() api.Unproven {
 	wroteAt, _ := pb.observed.LastActivity()
 	return pb.proof.missing(wroteAt, time.Now())
 }

@@ -3,6 +3,8 @@ package probe
 import (
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func TestCommitProof(t *testing.T) {
@@ -11,13 +13,13 @@ func TestCommitProof(t *testing.T) {
 	for i, step := range []struct {
 		after              time.Duration
 		healthy, committed bool
-		want               Unproven
+		want               api.Unproven
 	}{
-		{0, true, false, ProbesRefused},
+		{0, true, false, api.ProbesRefused},
 		{time.Second, true, true, ""},
 		{time.Second, false, false, ""},
-		{commitProofAge, false, true, ProbesFail}, // an old session commits, but logins hang
-		{time.Second, true, false, ProbesRefused},
+		{commitProofAge, false, true, api.ProbesFail}, // an old session commits, but logins hang
+		{time.Second, true, false, api.ProbesRefused},
 		{time.Second, true, true, ""},
 	} {
 		now = now.Add(step.after)

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
@@ -32,7 +33,7 @@ func (a *attempt) checkSource(ctx context.Context) error {
 	if a.agent.CheckSource == nil {
 		return nil
 	}
-	a.setCloneProgress(&Copy{From: a.source.Node, Phase: "checking the source's pages"})
+	a.setCloneProgress(&api.Copy{From: a.source.Node, Phase: "checking the source's pages"})
 	defer a.setCloneProgress(nil)
 	if err := a.agent.CheckSource(ctx, a.source.Node); err != nil {
 		return err
@@ -137,7 +138,7 @@ func (a *attempt) reserveWAL(ctx context.Context) (err error) {
 	if err := a.peers.CreateSlot(ctx, a.upstream.at, a.upstream.cred, a.slotOf(a.incarnation)); err != nil {
 		return fmt.Errorf("create replication slot on %s: %w", a.upstream.Node, err)
 	}
-	a.setCloneProgress(&Copy{From: a.source.Node})
+	a.setCloneProgress(&api.Copy{From: a.source.Node})
 	a.deferred = append(a.deferred, func() { a.setCloneProgress(nil) })
 	return nil
 }
@@ -176,7 +177,7 @@ func (a *attempt) baseBackup(ctx context.Context) error {
 	}
 	cmd := a.Command(ctx, "pg_basebackup", args...)
 	cmd.Dir = dir
-	said := &progress{tell: func(done, total int64) { a.setCloneProgress(&Copy{From: a.source.Node, Done: done, Total: total}) }}
+	said := &progress{tell: func(done, total int64) { a.setCloneProgress(&api.Copy{From: a.source.Node, Done: done, Total: total}) }}
 	cmd.Stderr = said
 	if err := pgenv.Run(cmd); err != nil {
 		return pgenv.ToolError(cmd, err, said.messages())

@@ -8,23 +8,11 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-// Copy is the progress of a clone.
-type Copy struct {
-	From  cluster.NodeID `json:"from"`
-	Done  int64          `json:"done_bytes"`
-	Total int64          `json:"total_bytes"` // as pg_basebackup estimates it; 0: not known yet
-
-	Archive bool `json:"archive,omitempty"` // the data comes from the archive, and only later WAL from From
-
-	Phase       string `json:"phase,omitempty"`        // of a repair; Done and Total then count that phase
-	SecondsLeft int64  `json:"seconds_left,omitempty"` // an estimate, or 0
-}
-
 // CloneProgress returns the progress of the running clone, or nil.
-func (rb *Rebuilder) CloneProgress() *Copy {
+func (rb *Rebuilder) CloneProgress() *api.Copy {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
 	if rb.copying == nil {
@@ -34,7 +22,7 @@ func (rb *Rebuilder) CloneProgress() *Copy {
 	return &c
 }
 
-func (rb *Rebuilder) setCloneProgress(c *Copy) {
+func (rb *Rebuilder) setCloneProgress(c *api.Copy) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
 	rb.copying = c

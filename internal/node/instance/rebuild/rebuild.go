@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -51,7 +52,7 @@ type Rebuilder struct {
 	noReplacedPagesAt int64        // one more than pagesKept when their directory was last empty
 
 	mu      sync.Mutex
-	copying *Copy
+	copying *api.Copy
 	timed   archive.ProgressFunc // sets copying.SecondsLeft
 }
 

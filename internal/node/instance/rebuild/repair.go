@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
@@ -106,7 +107,7 @@ func (a *attempt) countFailedRepair(ctx context.Context, cause error) {
 func (a *attempt) copyData(ctx context.Context) error {
 	a.Log.Info("repairing a local copy, because the data directory may be needed until then")
 	return a.staging.CopyData(ctx, a.layout, func(done, total int64) {
-		a.setCloneProgress(&Copy{From: a.source.Node, Phase: "copying the local files", Done: done, Total: total})
+		a.setCloneProgress(&api.Copy{From: a.source.Node, Phase: "copying the local files", Done: done, Total: total})
 	})
 }
 
@@ -172,13 +173,13 @@ func (a *attempt) repairRoots(ctx context.Context, roots map[uint32]*os.Root) er
 			return keep(file, n, page)
 		},
 		Progress: func(p archive.Progress) {
-			a.setCloneProgress(&Copy{From: source.Node, Phase: p.Phase, Done: p.Done, Total: p.Total})
+			a.setCloneProgress(&api.Copy{From: source.Node, Phase: p.Phase, Done: p.Done, Total: p.Total})
 		},
 	})
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
-	a.setCloneProgress(&Copy{From: source.Node, Phase: "flushing to disk"})
+	a.setCloneProgress(&api.Copy{From: source.Node, Phase: "flushing to disk"})
 	for _, x := range a.layout.Tablespaces {
 		if err == nil {
 			err = data.Symlink(x.Dir, fmt.Sprint("pg_tblspc/", x.OID))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // SeedFunc fills dir from a backup, as pg_basebackup would, and returns where its WAL ends. It
@@ -40,7 +41,7 @@ func (a *attempt) seed(ctx context.Context) (cluster.LSN, error) {
 	}
 	a.startSpool(ctx)
 	end, err := a.agent.Seed(ctx, a.staging.NewDir(), prefix, tablespaces, func(done, total int64) {
-		a.setCloneProgress(&Copy{From: a.upstream.Node, Archive: true, Done: done, Total: total})
+		a.setCloneProgress(&api.Copy{From: a.upstream.Node, Archive: true, Done: done, Total: total})
 	})
 	return end, a.endSpool(err)
 }

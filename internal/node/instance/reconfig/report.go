@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/access"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
@@ -29,33 +30,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// SettingsStatus is what `status` shows of a running server's configuration.
-type SettingsStatus struct {
-	PostgresVersion string   `json:"postgres_version,omitempty"`
-	PendingVersion  string   `json:"pending_postgres_version,omitempty"` // installed, if it differs or has replaced the running program
-	PendingRestart  []string `json:"pending_restart,omitempty"`
-	Overridden      []string `json:"overridden_settings,omitempty"` // cluster-wide, but ALTER SYSTEM wins
-}
-
-// Pending lists the settings and the version that wait for a restart.
-func (s SettingsStatus) Pending() []string {
-	if s.PendingVersion != "" {
-		return append([]string{"PostgreSQL " + s.PendingVersion}, s.PendingRestart...)
-	}
-	return s.PendingRestart
-}
-
-// SettingsReport describes a node's configuration. Started is zero if Postgres does not answer.
-type SettingsReport struct {
-	SettingsStatus
-	Started     time.Time         `json:"started,omitzero"`
-	Lowering    []string          `json:"lowering,omitempty"` // limits that a restart will lower
-	Settings    map[string]string `json:"settings,omitempty"` // from node.yaml
-	HBA         []string          `json:"hba,omitempty"`      // from node.yaml
-	AlterSystem map[string]string `json:"alter_system,omitempty"`
-	ConfFile    map[string]string `json:"postgresql_conf,omitempty"` // with its includes; a restore or an adoption brings these
-}
-
 // Manager compares the running server with its configuration and the installed binary.
 type Manager struct {
 	*pgenv.Env
@@ -68,7 +42,7 @@ type Manager struct {
 	work       *worker.Queue
 
 	mu        sync.Mutex
-	last      SettingsStatus
+	last      api.SettingsStatus
 	lastOf    *postmaster.Server
 	binary    os.FileInfo
 	installed string // version of binary
@@ -95,18 +69,18 @@ func (sr *Manager) WatchSettings(ctx context.Context) {
 }
 
 // SettingsStatus returns the last result for the running server. It does not block.
-func (sr *Manager) SettingsStatus() SettingsStatus {
+func (sr *Manager) SettingsStatus() api.SettingsStatus {
 	s := sr.postmaster.Current()
 	sr.mu.Lock()
 	defer sr.mu.Unlock()
 	if s != sr.lastOf {
-		return SettingsStatus{}
+		return api.SettingsStatus{}
 	}
 	return sr.last
 }
 
 // ReportSettings waits until the cluster-wide settings have reached revision, then queries Postgres.
-func (sr *Manager) ReportSettings(ctx context.Context, revision uint64) (SettingsReport, error) {
+func (sr *Manager) ReportSettings(ctx context.Context, revision uint64) (api.SettingsReport, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*session.QueryTimeout)
 	defer cancel()
 	err := wait.Until(limited, 20*time.Millisecond, func() bool {
@@ -133,7 +107,7 @@ type settingRow struct {
 	Started                   time.Time
 }
 
-func (sr *Manager) report(ctx context.Context) SettingsReport {
+func (sr *Manager) report(ctx context.Context) api.SettingsReport {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
 	s, r := sr.postmaster.Current(), sr.fromFiles()
@@ -203,9 +177,9 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-func (sr *Manager) fromFiles() SettingsReport {
+func (sr *Manager) fromFiles() api.SettingsReport {
 	own := sr.config.NodeConfig()
-	r := SettingsReport{Settings: own.Settings, HBA: own.HBA, AlterSystem: map[string]string{}}
+	r := api.SettingsReport{Settings: own.Settings, HBA: own.HBA, AlterSystem: map[string]string{}}
 	auto, _ := sr.ReadAsPostgres(filepath.Join(sr.DataDir, "postgresql.auto.conf")) // optional
 	for line := range strings.Lines(string(auto)) {
 		if name, value := pgconf.ParseSetting(line); name != "" {

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/disklayout"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
@@ -41,11 +42,11 @@ func (sa *Area) RestoredDir() string { return sa.DataDir + restoredSuffix }
 func (sa *Area) restoredPath() string { return filepath.Join(sa.StateDir, restoredName) }
 
 // Restored returns the complete copy, or nil. It does no I/O.
-func (sa *Area) Restored() *restored.Copy { return sa.complete.Load() }
+func (sa *Area) Restored() *api.RestoredCopy { return sa.complete.Load() }
 
 // loadRestored ignores a record that does not describe RestoredDir.
 func (sa *Area) loadRestored() {
-	var r restored.Copy
+	var r api.RestoredCopy
 	text, _ := os.ReadFile(sa.restoredPath())
 	if json.Unmarshal(text, &r) != nil || r.Format != restored.Format || r.Incarnation != datadir.IncarnationIn(sa.RestoredDir()) {
 		sa.complete.Store(nil)
@@ -250,7 +251,7 @@ func (sa *Area) inspectRestored() (found wal.Report, err error) {
 }
 
 // CheckRestored stops a server on the copy, and checks that nobody has promoted or changed it.
-func (sa *Area) CheckRestored(r *restored.Copy) error {
+func (sa *Area) CheckRestored(r *api.RestoredCopy) error {
 	if err := StopServersIn(sa.RestoredDir()); err != nil {
 		return err
 	}

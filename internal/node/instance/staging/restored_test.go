@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 )
 
@@ -25,8 +26,8 @@ func TestCopyLeavesAPodItsReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	errBegun := errors.New("the restore has begun")
-	plan := restored.Plan{BackupBytes: 1040 << 20, Fill: func(context.Context, string, string, map[string]string) (restored.Copy, error) {
-		return restored.Copy{}, errBegun
+	plan := restored.Plan{BackupBytes: 1040 << 20, Fill: func(context.Context, string, string, map[string]string) (api.RestoredCopy, error) {
+		return api.RestoredCopy{}, errBegun
 	}}
 	if err := sa.Restore(t.Context(), plan); !errors.Is(err, errBegun) {
 		t.Errorf("on a host: %v", err)

@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -41,7 +41,7 @@ type Area struct {
 
 	mu sync.Mutex // held during a rebuild, a restore or a cleanup
 
-	complete      atomic.Pointer[restored.Copy]
+	complete      atomic.Pointer[api.RestoredCopy]
 	cancelRestore atomic.Pointer[context.CancelCauseFunc] // of a running Restore
 }
 
