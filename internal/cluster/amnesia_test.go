@@ -28,7 +28,7 @@ func TestAmnesiacAlarmEnds(t *testing.T) {
 		m.alarm(alarm.Amnesiac, true, "b")
 		m.endAmnesia()
 		if (len(m.alarms) == 0) != c.ends {
-			t.Errorf("%s: alarms are %b", c.name, m.alarms)
+			t.Errorf("%s: alarms are %v", c.name, m.alarms)
 		}
 	}
 }
