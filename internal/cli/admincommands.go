@@ -248,32 +248,6 @@ func fenced(s api.Status, target string) (string, error) {
 	return "", fmt.Errorf("%s is still running Postgres", target)
 }
 
-// completeNodes completes the names of the members that run Postgres. It asks the local agent, and
-// falls back to the configuration file.
-func completeNodes(env Env, f *finder) cobra.CompletionFunc {
-	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-		if len(args) > 0 {
-			return nil, cobra.ShellCompDirectiveNoFileComp
-		}
-		var names []string
-		var s api.Status
-		if err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err == nil {
-			for _, m := range s.Members {
-				if m.Postgres != "" {
-					names = append(names, m.Node+"\t"+m.RoleLabel()+", "+m.State.Label())
-				}
-			}
-		} else if c, err := loadNode(env, f.config); err == nil {
-			for _, m := range c.Members {
-				if !m.Witness {
-					names = append(names, m.Name)
-				}
-			}
-		}
-		return names, cobra.ShellCompDirectiveNoFileComp
-	}
-}
-
 func newSwitchoverCmd(env Env) *cobra.Command {
 	var f finder
 	var requireDrain, yes bool

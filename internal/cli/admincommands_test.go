@@ -214,18 +214,6 @@ func TestChangesPrintOnlyJSON(t *testing.T) {
 	}
 }
 
-// The error explains how to start the agent, and names the cluster if only one is configured.
-func TestNobodyRuns(t *testing.T) {
-	for want, configured := range map[string][]string{
-		"systemctl start holdfast-node@NAME`, or `holdfast node --config FILE`":                             nil,
-		"systemctl start holdfast-node@shop`, or `holdfast node --config /etc/holdfast/shop/node.yaml`. If": {"/etc/holdfast/shop/node.yaml"},
-	} {
-		if err := nobodyRuns(configured); !strings.Contains(err.Error(), want) {
-			t.Errorf("%v", err)
-		}
-	}
-}
-
 func TestLastStandbyWarning(t *testing.T) {
 	standby := func(name string, state api.State) api.Member { return api.Member{Node: name, InS: true, State: state} }
 	b, c, downC := standby("b", api.StateStreaming), standby("c", api.StateStreaming), standby("c", api.StateStopped)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -63,4 +64,11 @@ func confirm(env Env, yes bool, cost string) error {
 		return withCode(exitRefused, errors.New("nothing was done"))
 	}
 	return nil
+}
+
+var continuation = regexp.MustCompile(` \\\n +`)
+
+func firstExample(cmd *cobra.Command) string {
+	example, _, _ := strings.Cut(strings.TrimSpace(continuation.ReplaceAllString(cmd.Example, " ")), "\n")
+	return example
 }

@@ -4,20 +4,16 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -94,84 +90,4 @@ func newBackupCreateCmd(env Env) *cobra.Command {
 	cmd.Flags().BoolVar(&incremental, "incremental", false, "store only what has changed since the last backup")
 	cmd.Flags().BoolVar(&newArchive, "new-archive", false, "start a new archive if the old one is lost and its bucket or directory is empty")
 	return cmd
-}
-
-// drainWithin is how long `cluster stop` waits for the archive.
-const drainWithin = 10 * time.Second
-
-// awaitLastCommit waits until the archive of a stopped cluster is complete.
-func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
-	if s.Archive.URL == "" && !s.Archive.Command {
-		return nil
-	}
-	if err := backup.Drain(ctx, drainWithin, func(req backup.Request) (backup.Response, error) { return c.Backup(ctx, req) }); err != nil {
-		return infraError(fmt.Errorf("cluster %s is stopped, but its archive is not known to be complete: %w.\n"+
-			"Keep every member's disk, and the agent of %s, until `holdfast status` shows no archive alarm.\n"+
-			"If that host or its data is lost, run `holdfast cluster start` to promote a standby, and then stop again", s.Cluster, err, s.Primary))
-	}
-	return nil
-}
-
-// tellPrimary sends a request through c's agent.
-func tellPrimary(ctx context.Context, c *config.Node, op api.BackupOp) error {
-	within := 3 * time.Second
-	if op == backup.OpFlush {
-		within += backup.FirstUploadWait
-	}
-	ctx, cancel := context.WithTimeout(ctx, within)
-	defer cancel()
-	out, err := admin.Client{Socket: api.AdminSocket(c.Run)}.Backup(ctx, backup.Request{Op: op})
-	if err == nil && out.Error != "" {
-		return errors.New(out.Error)
-	}
-	return err
-}
-
-// archiveSummary returns the lines of `status` about the archive.
-func archiveSummary(a api.ArchiveStatus, now time.Time) string {
-	if a.URL == "" {
-		if a.Command {
-			return "Archive: through archive_command\n"
-		}
-		return ""
-	}
-	ago := func(t time.Time) string {
-		if t.IsZero() {
-			return "never"
-		}
-		return max(now.Sub(t), 0).Round(time.Second).String() + " ago"
-	}
-	text := "Archive: " + a.URL
-	if a.Error != "" || a.Failure != "" {
-		text += ", FAILING"
-	}
-	if a.LagSeconds != nil {
-		text += fmt.Sprintf(", lag %.1f s", *a.LagSeconds)
-	}
-	if a.CopyURL != "" {
-		text += "; last copied " + ago(a.LastCopy)
-	}
-	switch {
-	case a.Unrestorable == api.BackupsNotListed, a.Backups == 0 && a.LagSeconds == nil:
-		text += "\nBackups: not listed yet"
-	case a.Backups == 0:
-		text += "\nBackups: none known yet"
-	default:
-		text += "\nBackups: "
-		if a.Error != "" || a.Failure != "" || a.Unrestorable != "" {
-			text += "NOT CONFIRMED; last seen "
-		}
-		text += fmt.Sprintf("%d, newest %s", a.Backups, ago(a.LastBackup))
-		if !a.LastFullBackup.IsZero() && a.LastFullBackup.Before(a.LastBackup) {
-			text += ", last full " + ago(a.LastFullBackup)
-		}
-		text += ", last verified " + ago(a.LastVerified)
-	}
-	if j := a.Job; j != nil {
-		text += fmt.Sprintf("; %s running on %s, %s", j.Op, j.Node, j.Phase)
-		if j.Total > 0 {
-			text += " " + percentDone(j.Progress)
-		}
-	}
-	return text + "\n"
 }

@@ -6,23 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
+	"slices"
 
-	"github.com/mattn/go-isatty"
 	"github.com/spf13/cobra"
 )
-
-// Env is what a command may know of the process it runs in.
-type Env struct {
-	Args    []string
-	Stdin   io.Reader
-	Stdout  io.Writer
-	Stderr  io.Writer
-	Getenv  func(string) string
-	Version string
-	Root    bool // effective uid 0
-}
 
 // Run runs one command line and returns its exit code. A cancelled ctx means
 // that the user interrupted: commands clean up, then return.
@@ -48,9 +35,6 @@ func Run(ctx context.Context, env Env) int {
 	}
 	return code
 }
-
-// errSilent ends a command whose output has already said everything.
-var errSilent = errors.New("already reported")
 
 func newRoot(env Env) *cobra.Command {
 	root := &cobra.Command{
@@ -87,8 +71,41 @@ func newRoot(env Env) *cobra.Command {
 	return root
 }
 
-// isTerminal reports whether stream is a terminal.
-func isTerminal(stream any) bool {
-	f, ok := stream.(*os.File)
-	return ok && isatty.IsTerminal(f.Fd())
+const rootHelp = `holdfast runs PostgreSQL on fast local disks, with quorum replication, automatic failover and
+continuous backups. It replicates SQLite to a bucket, with standbys and failover.
+It also measures what your storage costs each commit, and tests what a setup loses in a power cut.`
+
+const rootExample = `  holdfast demo                                 # compare setups and cut their power
+  holdfast measure disk /var/lib/postgresql     # measure fsync latency
+  holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --archive s3://backups/pg`
+
+// jobs groups the top-level commands in --help. A command that is not listed
+// here belongs to the group "run".
+var jobs = []struct {
+	id, title string
+	commands  []string
+}{
+	{"measure", "Measure and choose a setup:", []string{"measure", "diagnose", "advise", "check"}},
+	{"setup", "Set up a cluster and connect to it:", []string{"cluster", "node", "config", "cert", "notify", "proxy", "dsn"}},
+	{"run", "Operate a cluster:", nil},
+	{"data", "Back up, restore and move data:", []string{"backup", "restore", "branch", "import", "upgrade"}},
+	{"sqlite", "Run SQLite:", []string{"sqlite"}},
+	{"prove", "Prove what survives a failure:", []string{"demo", "lab", "simdisk"}},
+	{"other", "Other commands:", []string{"version"}},
+}
+
+func groupByJob(root *cobra.Command) {
+	for _, cmd := range root.Commands() {
+		cmd.GroupID = "run"
+	}
+	for _, job := range jobs {
+		root.AddGroup(&cobra.Group{ID: job.id, Title: job.title})
+		for _, cmd := range root.Commands() {
+			if slices.Contains(job.commands, cmd.Name()) {
+				cmd.GroupID = job.id
+			}
+		}
+	}
+	root.SetHelpCommandGroupID("other")
+	root.SetCompletionCommandGroupID("other")
 }

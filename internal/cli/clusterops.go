@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
 // onAgent makes cmd call run with the local agent's client and print the result.
@@ -221,4 +223,20 @@ func newClusterRecoverCmd(env Env) *cobra.Command {
 		return fmt.Sprintf("Recovered cluster %s on %s (timeline %d). %s.\nAdd members with `holdfast cluster join`, and give clients the new `holdfast dsn`.%s",
 			s.Cluster, s.Primary, s.Timeline, state, subscriptionGaps(ctx, c, s)), nil
 	})
+}
+
+// drainWithin is how long `cluster stop` waits for the archive.
+const drainWithin = 10 * time.Second
+
+// awaitLastCommit waits until the archive of a stopped cluster is complete.
+func awaitLastCommit(ctx context.Context, c admin.Client, s api.Status) error {
+	if s.Archive.URL == "" && !s.Archive.Command {
+		return nil
+	}
+	if err := backup.Drain(ctx, drainWithin, func(req backup.Request) (backup.Response, error) { return c.Backup(ctx, req) }); err != nil {
+		return infraError(fmt.Errorf("cluster %s is stopped, but its archive is not known to be complete: %w.\n"+
+			"Keep every member's disk, and the agent of %s, until `holdfast status` shows no archive alarm.\n"+
+			"If that host or its data is lost, run `holdfast cluster start` to promote a standby, and then stop again", s.Cluster, err, s.Primary))
+	}
+	return nil
 }

@@ -1,13 +1,11 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -132,18 +130,6 @@ func checkSettings(ctx context.Context, c *config.Node) (complete bool, notes []
 	return true, []string{fmt.Sprintf("PostgreSQL %s accepts the settings.", check.Version)}, nil
 }
 
-const nodeFileUsage = "path to node.yaml (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)"
-
-// nodeFile applies the defaults of nodeFileUsage.
-func nodeFile(env Env, file string) string {
-	if file = cmp.Or(file, env.Getenv("HOLDFAST_CONFIG")); file == "" {
-		if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); len(found) == 1 {
-			return found[0]
-		}
-	}
-	return file
-}
-
 func newConfigShowCmd(env Env) *cobra.Command {
 	var file string
 	var asJSON bool
@@ -179,21 +165,4 @@ func newConfigShowCmd(env Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", nodeFileUsage)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
-}
-
-func loadNode(env Env, file string) (*config.Node, error) {
-	if file == "" {
-		file = env.Getenv("HOLDFAST_CONFIG")
-	}
-	if file == "" {
-		return nil, errors.New("no configuration given: use --config FILE or set HOLDFAST_CONFIG")
-	}
-	b, err := config.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("read the configuration: %w", err)
-	}
-	if config.IsProxyFile(b) {
-		return nil, fmt.Errorf("%s is a proxy's file: run this command on a member, with its node.yaml", file)
-	}
-	return config.ParseNode(file, b)
 }

@@ -12,8 +12,6 @@ import (
 	"github.com/spf13/pflag"
 )
 
-const helpWidth = 100
-
 // applyConventions gives cmd and its subcommands the same help layout and the same errors.
 func applyConventions(cmd *cobra.Command) {
 	cmd.Long, cmd.Example = wrapParagraphs(strings.TrimSpace(cmd.Long)), wrapExamples(cmd.Example)
@@ -45,42 +43,7 @@ func requiredFlags(cmd *cobra.Command) (err error) {
 	return err
 }
 
-var continuation = regexp.MustCompile(` \\\n +`)
-
-func firstExample(cmd *cobra.Command) string {
-	example, _, _ := strings.Cut(strings.TrimSpace(continuation.ReplaceAllString(cmd.Example, " ")), "\n")
-	return example
-}
-
-// fill joins words into lines of at most width columns. Later lines start with indent.
-func fill(words []string, width int, indent string) (lines []string) {
-	for _, word := range words {
-		if last := len(lines) - 1; last < 0 {
-			lines = append(lines, word)
-		} else if len(lines[last])+1+len(word) > width {
-			lines = append(lines, indent+word)
-		} else {
-			lines[last] += " " + word
-		}
-	}
-	return lines
-}
-
-var (
-	prose     = regexp.MustCompile(`(?m)^\S.*(\n\S.*)*`)
-	proseWord = regexp.MustCompile("(`[^`]*`|\\S)+")
-	shellPart = regexp.MustCompile(`\s*(--\S+ +)?('[^']*'|"[^"]*"|\S)+`)
-)
-
-// wrapParagraphs refills the paragraphs that are too wide. Indented lines stay as they are.
-func wrapParagraphs(text string) string {
-	return prose.ReplaceAllStringFunc(text, func(paragraph string) string {
-		if widest(paragraph) <= helpWidth {
-			return paragraph
-		}
-		return strings.Join(fill(proseWord.FindAllString(strings.ReplaceAll(paragraph, "\n", " "), -1), helpWidth, ""), "\n")
-	})
-}
+var shellPart = regexp.MustCompile(`\s*(--\S+ +)?('[^']*'|"[^"]*"|\S)+`)
 
 // wrapExamples continues long commands with a backslash, and keeps each flag with its value.
 func wrapExamples(text string) string {
@@ -95,13 +58,6 @@ func wrapExamples(text string) string {
 		}
 	}
 	return strings.Join(lines, "\n")
-}
-
-func widest(text string) (columns int) {
-	for line := range strings.SplitSeq(text, "\n") {
-		columns = max(columns, len([]rune(line)))
-	}
-	return columns
 }
 
 // rareFlags are the sections that --help only names. `holdfast help COMMAND` describes them.

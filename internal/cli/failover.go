@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,12 +20,6 @@ import (
 // replayWithin is how long a forced failover may go without progress while it replays the archive.
 // The agent gives up on the archive sooner.
 const replayWithin = 90 * time.Second
-
-// allowUnreplayedFlag adds the consent that a forced failover and a recovery share.
-func allowUnreplayedFlag(cmd *cobra.Command, allow *bool) {
-	cmd.Flags().BoolVar(allow, strings.TrimPrefix(cluster.AllowUnreplayedFlag, "--"), false,
-		"go on if the archive cannot be read or replayed, and give up the commits that only it has")
-}
 
 func newFailoverCmd(env Env) *cobra.Command {
 	var f finder
@@ -137,13 +130,4 @@ func forceFailover(ctx context.Context, env Env, f *finder, c cluster.Command, b
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
-}
-
-// subscriptionGaps returns a line about the subscriptions of a primary that may have lost commits, or "".
-func subscriptionGaps(ctx context.Context, agent admin.Client, s api.Status) string {
-	r, _ := agent.OnMember(ctx, s.Primary, api.OpSubscriptions) // the notification mentions them in any case
-	if len(r.Subscriptions) == 0 {
-		return ""
-	}
-	return "\nWarning: these subscriptions go on without the changes that were lost: " + strings.Join(r.Subscriptions, ", ") + ". Copy their tables again."
 }

@@ -7,8 +7,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/http"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,6 +19,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/backup"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 )
 
 // finder is how a command finds the agent on this host.
@@ -92,3 +97,58 @@ func adminError(err error) error {
 	}
 	return infraError(err)
 }
+
+// completeNodes completes the names of the members that run Postgres. It asks the local agent, and
+// falls back to the configuration file.
+func completeNodes(env Env, f *finder) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+		if len(args) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		var names []string
+		var s api.Status
+		if err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err == nil {
+			for _, m := range s.Members {
+				if m.Postgres != "" {
+					names = append(names, m.Node+"\t"+m.RoleLabel()+", "+m.State.Label())
+				}
+			}
+		} else if c, err := loadNode(env, f.config); err == nil {
+			for _, m := range c.Members {
+				if !m.Witness {
+					names = append(names, m.Name)
+				}
+			}
+		}
+		return names, cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// agentRuns says whether an agent with this configuration's runtime directory answers.
+func agentRuns(ctx context.Context, c *config.Node) bool {
+	d := net.Dialer{Timeout: time.Second}
+	conn, err := d.DialContext(ctx, "unix", api.AdminSocket(c.Run))
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil
+}
+
+// tellPrimary sends a request through c's agent.
+func tellPrimary(ctx context.Context, c *config.Node, op api.BackupOp) error {
+	within := 3 * time.Second
+	if op == backup.OpFlush {
+		within += backup.FirstUploadWait
+	}
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	out, err := admin.Client{Socket: api.AdminSocket(c.Run)}.Backup(ctx, backup.Request{Op: op})
+	if err == nil && out.Error != "" {
+		return errors.New(out.Error)
+	}
+	return err
+}
+
+func archiveName(c *config.Node) string { return pgversion.ArchiveName(c) }
+
+func binDirOf(ctx context.Context, c *config.Node) (string, error) { return pgversion.BinDir(ctx, c) }

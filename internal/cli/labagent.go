@@ -4,10 +4,15 @@ package cli
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io/fs"
 	"log/slog"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh/agent"
 )
 
@@ -26,5 +31,42 @@ func newLabAgentCmd(env Env) *cobra.Command {
 			RunE: func(cmd *cobra.Command, _ []string) error { return infraError(run(cmd.Context())) },
 		})
 	}
+	return cmd
+}
+
+// newLabHostCmd is what the lab runs within a host: its first process, and the
+// copying of files as the host's unprivileged user.
+func newLabHostCmd(env Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:    "lab-host",
+		Short:  "Run the init process of a lab host (started by the lab)",
+		Hidden: true,
+		Args:   cobra.NoArgs,
+		RunE:   func(*cobra.Command, []string) error { return infraError(guest.Init()) },
+	}
+	cmd.AddCommand(
+		&cobra.Command{
+			Use:  "put PERM PATH",
+			Args: wantArgs(2, 2),
+			RunE: func(_ *cobra.Command, args []string) error {
+				perm, err := strconv.ParseUint(args[0], 8, 9)
+				if err != nil {
+					return fmt.Errorf("permissions %q: %w", args[0], err)
+				}
+				return infraError(guest.Put(env.Stdin, args[1], fs.FileMode(perm)))
+			},
+		},
+		&cobra.Command{
+			Use:  "get PATH",
+			Args: wantArgs(1, 1),
+			RunE: func(_ *cobra.Command, args []string) error {
+				err := guest.Get(env.Stdout, args[0])
+				if errors.Is(err, fs.ErrNotExist) {
+					return withCode(guest.ExitNotExist, err)
+				}
+				return infraError(err)
+			},
+		},
+	)
 	return cmd
 }

@@ -3,17 +3,14 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
-	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
 
 // withRolling adds --rolling to the restart command.
@@ -57,36 +54,5 @@ func withRolling(env Env, cmd *cobra.Command) *cobra.Command {
 		}
 		return adminError(err)
 	}
-	return cmd
-}
-
-func newNodeStopCmd(env Env) *cobra.Command {
-	var file string
-	cmd := &cobra.Command{
-		Use:   "stop --config FILE",
-		Short: "Switch over, then stop the agent and Postgres on this host",
-		Long: "Prepare this host for a shutdown. A primary switches over first if a standby can be promoted.\n" +
-			"The node rejoins when its agent starts again. The systemd unit runs this command when the host\n" +
-			"reboots or powers off; with another supervisor, call it from your shutdown script.",
-		Example: "  holdfast node stop --config /etc/holdfast/orders/node.yaml",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			o, err := stopOptions(cmd.Context(), env, file, maintenance.ConfigInForce(cmd.Context(), cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))))
-			if err != nil {
-				return err
-			}
-			roster, _ := membership.Load(o.Config) // usable after an error
-			unannounced := len(roster.Members()) > 1 && !agentRuns(cmd.Context(), o.Config) && maintenance.PostgresRuns(o.Config)
-			if err := maintenance.StopNode(cmd.Context(), o, env.Stdout); err != nil {
-				return infraError(err)
-			}
-			if unannounced {
-				fmt.Fprintln(env.Stdout, "Warning: no agent runs, so the other members take this for a failure, and writes may pause. Next time, start the agent first.")
-			}
-			_, err = fmt.Fprintf(env.Stdout, "Node %s is stopped.\n", o.Config.Node)
-			return err
-		},
-	}
-	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
 	return cmd
 }

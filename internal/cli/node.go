@@ -24,7 +24,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
@@ -227,16 +226,6 @@ func checkPorts(ctx context.Context, c *config.Node) (problems []error) {
 		problems = append(problems, c.At(key, err))
 	}
 	return problems
-}
-
-// agentRuns says whether an agent with this configuration's runtime directory answers.
-func agentRuns(ctx context.Context, c *config.Node) bool {
-	d := net.Dialer{Timeout: time.Second}
-	conn, err := d.DialContext(ctx, "unix", api.AdminSocket(c.Run))
-	if err == nil {
-		_ = conn.Close()
-	}
-	return err == nil
 }
 
 func runNode(ctx context.Context, env Env, c *config.Node, file string, debug bool, platform orchestrator.Platform) error {

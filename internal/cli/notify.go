@@ -3,7 +3,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -109,31 +107,4 @@ func printNotifyResults(env Env, results []notify.Result, asJSON bool) error {
 		return errors.New("nothing was sent; see docs/notifications.md")
 	}
 	return nil
-}
-
-// notifyLine is empty if no member notifies.
-func notifyLine(s api.Status) string {
-	var channels []string
-	var withheld string
-	for _, m := range s.Members {
-		for _, to := range m.Notify.Receivers {
-			text := string(to.Channel)
-			if slices.ContainsFunc(s.Members, func(m api.Member) bool {
-				return slices.ContainsFunc(m.Notify.Failures, func(f notify.Failure) bool { return f.Channel == to.Channel })
-			}) {
-				text += " FAILING"
-			}
-			if !slices.Contains(channels, text) {
-				channels = append(channels, text)
-			}
-		}
-		withheld = cmp.Or(withheld, m.Notify.PingWithheld)
-	}
-	if len(channels) == 0 {
-		return ""
-	}
-	if withheld != "" {
-		withheld = "; ping WITHHELD, because " + withheld
-	}
-	return "Notifications: " + strings.Join(channels, ", ") + withheld + "\n"
 }

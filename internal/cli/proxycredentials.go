@@ -197,32 +197,3 @@ func newProxyDisconnectCmd(env Env) *cobra.Command {
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
-
-func proxyTable(s api.Status, now time.Time) string {
-	rows := [][]string{{"PROXY", "HOST", "LISTEN", "POOL", "SESSIONS", "WAITING", "STATE"}}
-	var notes strings.Builder
-	for _, p := range s.Proxies {
-		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
-		if p.Pooler != nil {
-			if pool = p.Pooler.Version; pool != protocol.BuiltInPooler {
-				pool = "PgBouncer " + pool
-			}
-			if !p.Pooler.Isolated {
-				pool += ", shared"
-			}
-		}
-		switch {
-		case !p.Connected:
-			sessions, waiting, state = "", "", fmt.Sprintf("UNREACHABLE for %s", max(now.Sub(p.LastSeen), 0).Round(time.Second))
-		case p.Problem != "":
-			state = "UNHEALTHY: " + p.Problem
-		}
-		rows = append(rows, []string{p.Name, p.Host, p.Listen, pool, sessions, waiting, state})
-		for _, text := range p.Refusals {
-			if p.Connected && !strings.HasSuffix(p.Problem, text) {
-				fmt.Fprintf(&notes, "Proxy %s on %s refused %s\n", p.Name, p.Host, text)
-			}
-		}
-	}
-	return optionalTable(rows) + notes.String()
-}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"os"
 	"reflect"
 	"testing"
 
@@ -13,21 +12,4 @@ func TestReleasedAgentCommandFields(t *testing.T) {
 	s.Add("change", reflect.TypeFor[changeResult]())
 	s.Add("config-set", reflect.TypeFor[settingsResult]())
 	released.Keeps(t, "fields/agent-commands.txt", s.Fields)
-}
-
-// A proxy that missed its state file could follow a deposed primary.
-func TestReleasedProxyFile(t *testing.T) {
-	released.EachWith(t, "proxy", func(t *testing.T, r released.Release) {
-		dir := r.Copy(t, "proxy")
-		o, err := proxyOptions(Env{Getenv: func(string) string { return "" }}, dir+"/proxy.yaml", dir+"/state")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if c := o.Config; c.Cluster != "test" || len(c.Agents) != 3 || c.Token == "" || c.CA == "" || c.Listen != "127.0.0.1:6432" {
-			t.Errorf("cluster %q, agents %v, listen %q, or no credential", c.Cluster, c.Agents, c.Listen)
-		}
-		if _, err := os.Stat(o.StateFile); err != nil {
-			t.Errorf("the state file has another name: %v", err)
-		}
-	})
 }

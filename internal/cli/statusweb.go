@@ -4,6 +4,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,8 @@ import (
 	"net/url"
 	"syscall"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/statuspage"
@@ -71,4 +74,76 @@ func writeStatusHTML(ctx context.Context, env Env, f *finder, file string) error
 	}
 	fmt.Fprintf(env.Stderr, "Wrote %s.\n", file)
 	return nil
+}
+
+func newStatusCmd(env Env) *cobra.Command {
+	var f finder
+	var asJSON, watch, verbose, web bool
+	var html, listen string
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show cluster members, replication lag and alarms",
+		Long: "Show each member's role, state, timeline (TL) and lag, then alarms and recent primary changes.\n\n" +
+			"FLUSH LAG is WAL that a standby does not have on disk yet; REPLAY LAG is WAL it has not applied.\n" +
+			"--verbose adds each member's LSN, whether it can be promoted without data loss, its Raft role and version.\n\n" +
+			"--web serves a read-only page that updates itself, and prints its address. It listens on loopback only.",
+		Example: "  holdfast status\n  holdfast status --watch\n  holdfast status --web\n  holdfast status --json | jq .primary",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			switch {
+			case web:
+				return runStatusWeb(cmd.Context(), env, &f, listen, asJSON)
+			case listen != "":
+				return errors.New("--listen is the address of the page: add --web")
+			case html != "":
+				return writeStatusHTML(cmd.Context(), env, &f, html)
+			}
+			for {
+				var s api.Status
+				err := f.call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
+				switch {
+				case cmd.Context().Err() != nil && watch:
+					return nil
+				case err != nil && !watch:
+					return err
+				case err != nil: // the agent may be about to come back
+					fmt.Fprintln(env.Stderr, err)
+				default:
+					if err := showStatus(env, s, asJSON, watch, verbose); err != nil || !watch {
+						return err
+					}
+				}
+				select {
+				case <-cmd.Context().Done():
+					return nil
+				case <-time.After(time.Second):
+				}
+			}
+		},
+	}
+	f.flags(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show more columns and up to ten primary changes")
+	cmd.Flags().BoolVar(&web, "web", false, "serve a status page until interrupted")
+	cmd.Flags().StringVar(&listen, "listen", "", "loopback `address` for --web (default "+defaultPageAddress+", or a free port)")
+	cmd.Flags().StringVar(&html, "html", "", "write the status page to this `file` once; - is standard output")
+	cmd.MarkFlagsMutuallyExclusive("web", "html", "watch")
+	cmd.MarkFlagsMutuallyExclusive("html", "json")
+	return cmd
+}
+
+func showStatus(env Env, s api.Status, asJSON, again, verbose bool) error {
+	if asJSON {
+		enc := json.NewEncoder(env.Stdout)
+		if !again {
+			enc.SetIndent("", "  ")
+		}
+		return enc.Encode(s)
+	}
+	if again && isTerminal(env.Stdout) {
+		fmt.Fprint(env.Stdout, "\x1b[H\x1b[2J")
+	}
+	_, err := fmt.Fprint(env.Stdout, renderStatus(s, time.Now(), verbose))
+	return err
 }

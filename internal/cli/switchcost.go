@@ -6,8 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
@@ -32,4 +36,19 @@ func confirmSwitchover(ctx context.Context, env Env, agent admin.Client, s api.S
 		return withCode(exitRefused, errors.New("no switchover was made: add --yes to accept that loss"))
 	}
 	return nil
+}
+
+// allowUnreplayedFlag adds the consent that a forced failover and a recovery share.
+func allowUnreplayedFlag(cmd *cobra.Command, allow *bool) {
+	cmd.Flags().BoolVar(allow, strings.TrimPrefix(cluster.AllowUnreplayedFlag, "--"), false,
+		"go on if the archive cannot be read or replayed, and give up the commits that only it has")
+}
+
+// subscriptionGaps returns a line about the subscriptions of a primary that may have lost commits, or "".
+func subscriptionGaps(ctx context.Context, agent admin.Client, s api.Status) string {
+	r, _ := agent.OnMember(ctx, s.Primary, api.OpSubscriptions) // the notification mentions them in any case
+	if len(r.Subscriptions) == 0 {
+		return ""
+	}
+	return "\nWarning: these subscriptions go on without the changes that were lost: " + strings.Join(r.Subscriptions, ", ") + ". Copy their tables again."
 }

@@ -15,12 +15,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
-	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -271,7 +269,3 @@ func (u upgradeCmd) warnOfUnlogged(ctx context.Context, s api.Status) {
 		fmt.Fprintln(u.env.Stderr, text)
 	}
 }
-
-func archiveName(c *config.Node) string { return pgversion.ArchiveName(c) }
-
-func binDirOf(ctx context.Context, c *config.Node) (string, error) { return pgversion.BinDir(ctx, c) }
