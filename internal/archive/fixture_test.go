@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cli"
+	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
@@ -157,7 +158,7 @@ func (s *site) holdfast(code int, text string, args ...string) string {
 	}
 	var out, errs strings.Builder
 	env := map[string]string{"HOLDFAST_PG_BINDIR": s.install.BinDir, "HOLDFAST_BRANCHES": s.dir + "/branches"}
-	got := cli.Run(context.Background(), cli.Env{Args: args, Stdout: &out, Stderr: &errs, Getenv: func(name string) string { return env[name] }})
+	got := cli.Run(context.Background(), command.Env{Args: args, Stdout: &out, Stderr: &errs, Getenv: func(name string) string { return env[name] }})
 	if got != code || !strings.Contains(errs.String()+out.String(), text) {
 		s.t.Fatalf("holdfast %q: exit %d, want %d and %q:\n%s%s", args, got, code, text, &errs, &out)
 	}

@@ -144,6 +144,33 @@ func TestLayers(t *testing.T) {
 	}
 }
 
+// TestCommandGroups: only internal/cli itself imports a group of commands, whose name ends in "cmd".
+// Nothing outside the command line imports any part of it.
+func TestCommandGroups(t *testing.T) {
+	groups := 0
+	for _, p := range packages(t) {
+		if p.ImportPath == module+"internal/cli" {
+			groups = len(slices.DeleteFunc(p.Imports, func(i string) bool { return !isCommandGroup(i) }))
+			continue
+		}
+		commandLine := within(p.ImportPath, "internal/cli") || within(p.ImportPath, "cmd") || within(p.ImportPath, "internal/testutil")
+		for _, i := range p.Imports {
+			if isCommandGroup(i) {
+				t.Errorf("%s imports the group %s: move what they share to its owner, or to a shared package in internal/cli", p.ImportPath, i)
+			} else if within(i, "internal/cli") && !commandLine {
+				t.Errorf("%s imports %s, which is part of the command line", p.ImportPath, i)
+			}
+		}
+	}
+	if groups == 0 {
+		t.Error("internal/cli imports no group of commands")
+	}
+}
+
+func isCommandGroup(path string) bool {
+	return within(path, "internal/cli") && strings.HasSuffix(path, "cmd")
+}
+
 // agentLayers lists the packages that internal/node wires together, from the bottom up.
 // internal/node/DESIGN.md describes them in the same order.
 var agentLayers = [][]string{
@@ -230,7 +257,6 @@ var ambient = map[string][]string{
 // mayLook may look at the process's own surroundings, and why.
 var mayLook = map[string]string{
 	"cmd/holdfast":                   "hands them to the command line",
-	"internal/cli":                   "is the command line",
 	"internal/e2e/register/member":   "is the program that the register's drills run",
 	"docs/examples/queue":            "is a program of its own, to be read",
 	"docs/examples/commit":           "is a program of its own, to be read",
@@ -248,7 +274,7 @@ func TestAmbient(t *testing.T) {
 	}
 	for line := range strings.Lines(string(out)) {
 		path, file, ok := strings.Cut(strings.TrimSpace(line), " ")
-		if !ok || within(path, "internal/testutil") || mayLook[strings.TrimPrefix(path, module)] != "" {
+		if !ok || within(path, "internal/cli") || within(path, "internal/testutil") || mayLook[strings.TrimPrefix(path, module)] != "" {
 			continue
 		}
 		f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)

@@ -11,18 +11,21 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/holdfast-db/holdfast/internal/cli/cmdtree"
+	"github.com/holdfast-db/holdfast/internal/cli/command"
 )
 
 func noEnv(string) string { return "" }
 
 func runLine(t *testing.T, line string) (code int, stdout, stderr string) {
 	var out, errs strings.Builder
-	code = Run(t.Context(), Env{Args: strings.Fields(line), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errs, Getenv: noEnv})
+	code = Run(t.Context(), command.Env{Args: strings.Fields(line), Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errs, Getenv: noEnv})
 	return code, out.String(), errs.String()
 }
 
 func eachCommand(visit func(cmd *cobra.Command, path string)) {
-	for _, cmd := range documented(newRoot(Env{Getenv: noEnv})) {
+	for _, cmd := range cmdtree.Documented(newRoot(command.Env{Getenv: noEnv})) {
 		visit(cmd, strings.TrimPrefix(cmd.CommandPath(), "holdfast "))
 	}
 }
@@ -32,8 +35,8 @@ func TestHelpFitsAScreen(t *testing.T) {
 	eachCommand(func(cmd *cobra.Command, path string) {
 		code, short, _ := runLine(t, path+" --help")
 		_, full, _ := runLine(t, "help "+path)
-		if lines := strings.Count(short, "\n"); code != exitOK || lines > 45 || widest(short+full) > helpWidth || !strings.Contains(short, "Examples:\n") {
-			t.Errorf("%s --help: exit %d, %d lines of up to %d columns:\n%s", path, code, lines, widest(short+full), short)
+		if lines := strings.Count(short, "\n"); code != command.ExitOK || lines > 45 || command.Widest(short+full) > command.HelpWidth || !strings.Contains(short, "Examples:\n") {
+			t.Errorf("%s --help: exit %d, %d lines of up to %d columns:\n%s", path, code, lines, command.Widest(short+full), short)
 		}
 		cmd.Flags().VisitAll(func(f *pflag.Flag) {
 			if !f.Hidden && (!strings.Contains(short, "--"+f.Name) || !regexp.MustCompile(`(?m)^  (-\w,|   ) --`+f.Name+`\b`).MatchString(full)) {
@@ -73,13 +76,13 @@ func TestUsageErrorsNameTheNextStep(t *testing.T) {
 	t.Parallel()
 	eachCommand(func(cmd *cobra.Command, path string) {
 		lines := map[string]string{path + " --zzz": "`holdfast " + path + " --help`"}
-		if isGroup(cmd) {
+		if cmdtree.IsGroup(cmd) {
 			lines[path+" zzz --yes"] = "`holdfast " + path + " --help` lists them"
 		} else if cmd.Use == cmd.Name() {
 			lines[path+" zzz"] = `"zzz" is one argument too many`
 		}
 		for line, want := range lines {
-			if code, stdout, stderr := runLine(t, line); code != exitUsage || stdout != "" || !strings.Contains(stderr, want) {
+			if code, stdout, stderr := runLine(t, line); code != command.ExitUsage || stdout != "" || !strings.Contains(stderr, want) {
 				t.Errorf("%s: exit %d, want %s:\n%s%s", line, code, want, stdout, stderr)
 			}
 		}
@@ -129,7 +132,7 @@ func TestGeneratorsPrintOnlyJSON(t *testing.T) {
 		{"config check orders/b/node.yaml", `"node": "b"`},
 		{"cert renew orders --offline", `"written": true`},
 	} {
-		if code, stdout, stderr := runLine(t, c[0]+" --json"); code != exitOK || !json.Valid([]byte(stdout)) || !strings.Contains(stdout, c[1]) {
+		if code, stdout, stderr := runLine(t, c[0]+" --json"); code != command.ExitOK || !json.Valid([]byte(stdout)) || !strings.Contains(stdout, c[1]) {
 			t.Errorf("%s: exit %d, want %s:\n%s%s", c[0], code, c[1], stdout, stderr)
 		}
 	}
@@ -143,7 +146,7 @@ var (
 // TestDocumentedCommandsExist checks the commands and flags in the help texts and in the manual.
 func TestDocumentedCommandsExist(t *testing.T) {
 	t.Parallel()
-	root, texts := newRoot(Env{Getenv: noEnv}), map[string]string{}
+	root, texts := newRoot(command.Env{Getenv: noEnv}), map[string]string{}
 	eachCommand(func(cmd *cobra.Command, path string) { texts[path] = cmd.Example })
 	code := regexp.MustCompile("(?s)```(?:sh|console)\n.*?```|`holdfast [^`\n]*`")
 	for _, pattern := range []string{"README.md", "docs/*.md", "docs/*/*.md"} {
@@ -157,8 +160,8 @@ func TestDocumentedCommandsExist(t *testing.T) {
 		}
 	}
 	for source, text := range texts {
-		for _, m := range commandInText.FindAllStringSubmatch(quoted.ReplaceAllString(continuation.ReplaceAllString(text, " "), "TEXT"), -1) {
-			args, err := resolveCommand(root, strings.Fields(strings.TrimSuffix(m[1], "…")))
+		for _, m := range commandInText.FindAllStringSubmatch(quoted.ReplaceAllString(command.Continuation.ReplaceAllString(text, " "), "TEXT"), -1) {
+			args, err := cmdtree.ResolveCommand(root, strings.Fields(strings.TrimSuffix(m[1], "…")))
 			if err != nil {
 				t.Errorf("%s: %v", source, err)
 				continue

@@ -6,6 +6,9 @@ import (
 	"testing"
 
 	"github.com/spf13/pflag"
+
+	"github.com/holdfast-db/holdfast/internal/cli/cmdtree"
+	"github.com/holdfast-db/holdfast/internal/cli/command"
 )
 
 func TestHelpAndReference(t *testing.T) {
@@ -15,8 +18,8 @@ func TestHelpAndReference(t *testing.T) {
 		"reference --man": `(?s)^\.TH HOLDFAST 1.*\n\.SS holdfast cluster init\n.*\\-\\-node.*EXIT STATUS`,
 	} {
 		var out strings.Builder
-		code := Run(t.Context(), Env{Args: strings.Fields(line), Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
-		if code != exitOK || !regexp.MustCompile(want).MatchString(out.String()) || strings.Contains(out.String(), "lab-driver") {
+		code := Run(t.Context(), command.Env{Args: strings.Fields(line), Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }})
+		if code != command.ExitOK || !regexp.MustCompile(want).MatchString(out.String()) || strings.Contains(out.String(), "lab-driver") {
 			t.Errorf("holdfast %s: exit %d, want %s and no hidden command:\n%s", line, code, want, &out)
 		}
 	}
@@ -24,12 +27,12 @@ func TestHelpAndReference(t *testing.T) {
 
 // A flag is in its command's section, or in a group to which that section links.
 func TestReferenceHasEveryFlag(t *testing.T) {
-	root := newRoot(Env{Getenv: func(string) string { return "" }})
-	page, link := markdownReference(root), regexp.MustCompile("\\(#(\\w+)-flags\\)(?: with the prefix `--(\\w+-)`)?")
+	root := newRoot(command.Env{Getenv: func(string) string { return "" }})
+	page, link := cmdtree.MarkdownReference(root), regexp.MustCompile("\\(#(\\w+)-flags\\)(?: with the prefix `--(\\w+-)`)?")
 	section := func(title string) string {
 		return regexp.MustCompile(`(?is)## ` + title + `\n.*?(\n#|$)`).FindString(page)
 	}
-	for _, cmd := range documented(root) {
+	for _, cmd := range cmdtree.Documented(root) {
 		text := section(cmd.CommandPath())
 		for _, m := range link.FindAllStringSubmatch(text, -1) {
 			text += strings.ReplaceAll(section(m[1]+" flags"), "--", "--"+m[2])

@@ -12,6 +12,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/datacmd"
+	"github.com/holdfast-db/holdfast/internal/cli/provecmd"
+	"github.com/holdfast-db/holdfast/internal/cli/setupcmd"
+	"github.com/holdfast-db/holdfast/internal/cli/sqlitecmd"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
@@ -43,7 +48,7 @@ func TestReleasedFlags(t *testing.T) {
 			walk(sub)
 		}
 	}
-	walk(newRoot(Env{Getenv: func(string) string { return "" }}))
+	walk(newRoot(command.Env{Getenv: func(string) string { return "" }}))
 	released.Keeps(t, "flags.txt", lines)
 }
 
@@ -68,10 +73,10 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("measure-sqlite", reflect.TypeFor[measure.SQLiteReport]())
 	s.Add("check", reflect.TypeFor[audit.Report]())
 	s.Add("advise", reflect.TypeFor[advise.Advice]())
-	s.Add("lab-plan", reflect.TypeFor[runPreview]())
-	s.Add("deploy", reflect.TypeFor[deployReport]())
-	s.Add("backup-list", reflect.TypeFor[backupListing]())
-	s.Add("backup-create", reflect.TypeFor[createdBackup]())
+	s.Add("lab-plan", reflect.TypeFor[provecmd.RunPreview]())
+	s.Add("deploy", reflect.TypeFor[setupcmd.DeployReport]())
+	s.Add("backup-list", reflect.TypeFor[datacmd.BackupListing]())
+	s.Add("backup-create", reflect.TypeFor[datacmd.CreatedBackup]())
 	s.Add("backup-copy", reflect.TypeFor[archive.CopyResult]())
 	s.Add("backup-prune", reflect.TypeFor[archive.PrunePlan]())
 	s.Add("backup-verify", reflect.TypeFor[archive.Verification]())
@@ -79,22 +84,22 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("branch", reflect.TypeFor[branch.Branch]())
 	s.Add("sqlite-promote", reflect.TypeFor[sqlite.Promotion]())
 	s.Add("sqlite-restore", reflect.TypeFor[sqlite.Restored]())
-	s.Add("sqlite-unseal", reflect.TypeFor[unsealResult]())
+	s.Add("sqlite-unseal", reflect.TypeFor[sqlitecmd.UnsealResult]())
 	s.Add("sqlite-status", reflect.TypeFor[replica.Status]())
 	s.Add("sqlite-health", reflect.TypeFor[health.Health]())
 	s.Add("measure-postgres", reflect.TypeFor[measure.PostgresReport]())
-	s.Add("lab-list", reflect.TypeFor[labLists]())
-	s.Add("simdisk-cut", reflect.TypeFor[cutResult]())
-	s.Add("cluster-init", reflect.TypeFor[generated]())
-	s.Add("cert-renew", reflect.TypeFor[renewals]())
-	s.Add("config-check", reflect.TypeFor[configCheck]())
+	s.Add("lab-list", reflect.TypeFor[provecmd.LabLists]())
+	s.Add("simdisk-cut", reflect.TypeFor[provecmd.CutResult]())
+	s.Add("cluster-init", reflect.TypeFor[setupcmd.Generated]())
+	s.Add("cert-renew", reflect.TypeFor[setupcmd.Renewals]())
+	s.Add("config-check", reflect.TypeFor[setupcmd.ConfigCheck]())
 	released.Keeps(t, "fields/commands.txt", s.Fields)
 }
 
 func TestReleasedExitCodes(t *testing.T) {
 	var lines []string
 	for name, code := range map[string]int{
-		"ok": exitOK, "usage": exitUsage, "infrastructure": exitInfra, "broken": exitBroken, "refused": exitRefused, "interrupted": exitInterrupted,
+		"ok": command.ExitOK, "usage": command.ExitUsage, "infrastructure": command.ExitInfra, "broken": command.ExitBroken, "refused": command.ExitRefused, "interrupted": command.ExitInterrupted,
 	} {
 		lines = append(lines, name+" "+strconv.Itoa(code))
 	}

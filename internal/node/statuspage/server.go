@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -64,4 +65,19 @@ func handler(path string, status func(context.Context) (api.Status, error)) http
 		}
 		_ = page.Execute(w, v) // the browser has gone
 	})
+}
+
+// DefaultAddress is where the page listens unless it is given an address.
+const DefaultAddress = "127.0.0.1:7488"
+
+// ServeOrDefault takes any free port if no address is given and the default is in use.
+func ServeOrDefault(ctx context.Context, address string, status func(context.Context) (api.Status, error)) (string, error) {
+	if address != "" {
+		return Serve(ctx, address, status)
+	}
+	page, err := Serve(ctx, DefaultAddress, status)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return Serve(ctx, "127.0.0.1:0", status)
+	}
+	return page, err
 }

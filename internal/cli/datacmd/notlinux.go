@@ -1,0 +1,14 @@
+//go:build !linux
+
+package datacmd
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+)
+
+func newBackupCreateCmd(command.Env) *cobra.Command { return command.LinuxOnly("create") }
+func newImportCmd(command.Env) *cobra.Command       { return command.LinuxOnly("import") }
+func newUpgradeCmd(command.Env) *cobra.Command      { return command.LinuxOnly("upgrade") }
+func newWALRestoreCmd(command.Env) *cobra.Command   { return command.HiddenLinuxOnly("wal-restore") }

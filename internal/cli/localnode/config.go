@@ -1,0 +1,41 @@
+// Package localnode finds this host's node.yaml and calls its agent, for the commands of any group.
+package localnode
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/config"
+)
+
+const ConfigFileUsage = "path to node.yaml (default: $HOLDFAST_CONFIG, then the only one in /etc/holdfast)"
+
+// ConfigFile applies the defaults of ConfigFileUsage.
+func ConfigFile(env command.Env, file string) string {
+	if file = cmp.Or(file, env.Getenv("HOLDFAST_CONFIG")); file == "" {
+		if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); len(found) == 1 {
+			return found[0]
+		}
+	}
+	return file
+}
+
+func LoadConfig(env command.Env, file string) (*config.Node, error) {
+	if file == "" {
+		file = env.Getenv("HOLDFAST_CONFIG")
+	}
+	if file == "" {
+		return nil, errors.New("no configuration given: use --config FILE or set HOLDFAST_CONFIG")
+	}
+	b, err := config.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("read the configuration: %w", err)
+	}
+	if config.IsProxyFile(b) {
+		return nil, fmt.Errorf("%s is a proxy's file: run this command on a member, with its node.yaml", file)
+	}
+	return config.ParseNode(file, b)
+}

@@ -1,0 +1,135 @@
+//go:build linux
+
+package operatecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+)
+
+// replayWithin is how long a forced failover may go without progress while it replays the archive.
+// The agent gives up on the archive sooner.
+const replayWithin = 90 * time.Second
+
+func newFailoverCmd(env command.Env) *cobra.Command {
+	var f localnode.Agent
+	var allow, allowUnreplayed, yes bool
+	cmd := &cobra.Command{
+		Use: "failover --allow-data-loss [NODE]", Short: "Force a failover that may lose acknowledged writes",
+		Long: "Promote a standby when too few synchronous standbys are left for a safe automatic failover. The command\n" +
+			"shows what may be lost and asks for confirmation. For a planned change, use `holdfast switchover`.\n\n" +
+			"The standby first replays the WAL that the archive has beyond its own. The command refuses if the\n" +
+			"archive cannot be read, or has commits that the standby cannot replay.",
+		Example: "  holdfast failover --allow-data-loss", Args: command.WantArgs(0, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !allow {
+				return errors.New("safe failovers are automatic. Use `holdfast switchover` for a planned change, or --allow-data-loss to force a failover")
+			}
+			c := cluster.Command{Kind: cluster.FailoverAllowDataLoss, AllowUnreplayed: allowUnreplayed}
+			s, err := resolveTarget(cmd.Context(), env, &f, &c, args)
+			if err != nil {
+				return err
+			}
+			r, err := localnode.SendCommand(cmd.Context(), env, &f, c)
+			if err != nil {
+				return err
+			}
+			text, err := announcedLoss(s, r, allowUnreplayed)
+			if err != nil {
+				return command.WithCode(command.ExitRefused, err)
+			}
+			if err := command.Confirm(env, yes, failoverCost(s, text)); err != nil {
+				return err
+			}
+			c.Confirm = r.Announcement
+			if s, err = resolveTarget(cmd.Context(), env, &f, &c, args); err != nil { // the status may have changed during the prompt
+				return err
+			}
+			return forceFailover(cmd.Context(), env, &f, c, s)
+		},
+	}
+	cmd.ValidArgsFunction = localnode.CompleteNodes(env, &f)
+	f.Register(cmd)
+	cmd.Flags().BoolVar(&allow, "allow-data-loss", false, "accept that acknowledged writes may be lost")
+	localnode.AllowUnreplayedFlag(cmd, &allowUnreplayed)
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+// announcedLoss returns the agent's text. An older agent, here or as the Raft leader, has not
+// considered the archive, which needs the same consent as an archive that cannot be read.
+func announcedLoss(s api.Status, r api.Reply, allowUnreplayed bool) (string, error) {
+	a := r.Announcement
+	if s.Archive.URL == "" || a == nil || a.Archive != "" {
+		return r.Text, nil
+	}
+	offer := cluster.ArchiveOffer{Member: cluster.Member{Node: a.Candidate},
+		Problem: "this agent or the Raft leader runs an older version, so upgrade holdfast there and restart the agent"}
+	return r.Text + offer.Describe(allowUnreplayed), offer.Check(allowUnreplayed)
+}
+
+// failoverCost returns the agent's description of the possible data loss. It adds a warning first
+// if the primary is unreachable or still accepts writes.
+func failoverCost(s api.Status, announced string) string {
+	if text := unseenPrimary(s); text != "" {
+		return text + "\n" + announced
+	}
+	if !s.Open {
+		return announced
+	}
+	return fmt.Sprintf("Primary %s is accepting writes. Use `holdfast switchover` to replace it without data loss.\n%s", s.Primary, announced)
+}
+
+// forceFailover sends the confirmation, and waits for as long as the members' WAL advances.
+func forceFailover(ctx context.Context, env command.Env, f *localnode.Agent, c cluster.Command, before api.Status) error {
+	socket, err := f.Socket(env)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	patience := switchWithin
+	if c.ReplaysArchive() {
+		patience = replayWithin
+	}
+	stalled := time.AfterFunc(patience, cancel)
+	defer stalled.Stop()
+	refused := make(chan error, 1)
+	go func() { // the agent replies only to refuse; success appears in the status
+		_, err := admin.Client{Socket: socket, CommandTimeout: math.MaxInt64}.Command(ctx, c)
+		if err != nil && ctx.Err() == nil {
+			refused <- localnode.WithExitCode(err)
+		}
+	}()
+	for last := before; ; {
+		var s api.Status
+		err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
+		if err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
+			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).%s\n", s.Primary, s.Epoch, localnode.SubscriptionGaps(ctx, admin.Client{Socket: socket}, s))
+			return err
+		}
+		if err == nil && !s.Open && admin.WALAdvanced(last, s) {
+			last = s
+			stalled.Reset(patience)
+		}
+		select {
+		case err := <-refused:
+			return err
+		case <-ctx.Done():
+			return command.InfraError(errors.New("the command is still in progress: see `holdfast status`"))
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}

@@ -1,0 +1,172 @@
+package setupcmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/provision/deploy"
+)
+
+type clusterDeploy struct {
+	deploy.Options
+	notify         string
+	dryRun, asJSON bool
+}
+
+func newClusterDeployCmd(env command.Env) *cobra.Command {
+	var o clusterDeploy
+	cmd := &cobra.Command{
+		Use:   "deploy DIR",
+		Short: "Install, start or upgrade a cluster over ssh",
+		Long: "Install PostgreSQL, holdfast and each node's directory from DIR, the output of `holdfast cluster init`,\n" +
+			"on Debian or Ubuntu hosts. Then start the agents, create a first database and print its connection string.\n\n" +
+			"Files that node.yaml names, such as S3 credentials, are uploaded too. For /etc/holdfast/NAME/FILE it\n" +
+			"takes DIR/NODE/FILE or DIR/FILE; for any other path, the same path on this machine.\n\n" +
+			"All hosts are checked before any is changed. Running it again adds what is missing, and restarts\n" +
+			"nothing. It leaves out nodes that have left, and members that are down. It never touches another Postgres.\n\n" +
+			"With --upgrade, it installs this holdfast and the current minor release of PostgreSQL on one member\n" +
+			"at a time, and waits for \"Failover: ready\" after each. The primary goes last, after a switchover.\n" +
+			"It stops at the first fault; run it again to continue.\n\n" +
+			"It uses your ssh configuration, and needs root or sudo without a password.",
+		Example: "  holdfast cluster deploy orders --ssh-user root\n  holdfast cluster deploy orders --extension pgvector\n  holdfast cluster deploy orders --upgrade --reboot\n  holdfast cluster deploy orders --ssh a=admin@db1 --ssh b=admin@db2 --ssh c=admin@db3 --dry-run",
+		Args:    command.WantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.Dir, o.DatabaseGiven = args[0], cmd.Flags().Changed("database")
+			return o.run(cmd.Context(), env)
+		},
+	}
+	f := cmd.Flags()
+	f.StringToStringVar(&o.Targets, "ssh", nil, "a node's ssh destination, as `NODE=[USER@]HOST`, if it is not the member's address")
+	f.StringVar(&o.SSHUser, "ssh-user", "", "login for nodes without --ssh (default: from your ssh configuration)")
+	f.StringVar(&o.SSHConfig, "ssh-config", "", "ssh configuration `file` in place of ~/.ssh/config")
+	f.StringSliceVar(&o.Only, "only", nil, "deploy only these `nodes`")
+	f.StringVar(&o.Binary, "binary", "", "Linux build to install (default: this program)")
+	f.StringVar(&o.Package, "package", "", "holdfast's .deb `file` to install in place of a binary; with --upgrade, hosts move to it")
+	f.BoolVar(&o.Upgrade, "upgrade", false, "upgrade holdfast and PostgreSQL's minor release on the members, one at a time")
+	f.BoolVar(&o.Reboot, "reboot", false, "with --upgrade: also reboot each member")
+	f.BoolVar(&o.AcceptLoss, "yes", false, "with --upgrade: give up unlogged rows and logical slots")
+	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
+	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: 18)")
+	f.StringSliceVar(&o.Extensions, "extension", nil, "install the package postgresql-MAJOR-`NAME` on every host, such as pgvector; DIR remembers it for hosts added later")
+	f.StringVar(&o.Database, "database", "app", "role and database to create; without this flag, only in a cluster that has no database yet")
+	f.StringVar(&o.notify, "notify", "", command.NotifyFileUsage+"; it is set on running nodes too, and tested")
+	f.DurationVar(&o.Timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it, and after each step of an upgrade")
+	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and the archive, and only list the changes")
+	f.BoolVar(&o.asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+type DeployReport struct {
+	deploy.Result
+	Changes  []string `json:"changes"`
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+func (o clusterDeploy) checkFlags() error {
+	switch {
+	case o.Timeout <= 0:
+		return errors.New("--timeout must be positive, such as 10m")
+	case o.Reboot && !o.Upgrade:
+		return errors.New("--reboot needs --upgrade")
+	case o.Package != "" && o.Binary != "":
+		return errors.New("give either --package or --binary")
+	case o.Package == "":
+		return nil
+	}
+	if _, err := os.Stat(o.Package); err != nil {
+		return fmt.Errorf("--package: %w; `make dist` builds the .deb", err)
+	}
+	return nil
+}
+
+func (o clusterDeploy) run(ctx context.Context, env command.Env) (err error) {
+	if err := o.checkFlags(); err != nil {
+		return err
+	}
+	if o.Binary == "" {
+		if o.Binary, err = os.Executable(); err != nil {
+			return err
+		}
+	}
+	if o.Notify, err = command.LoadNotify(o.notify); err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	o.Progress = func(text string) {
+		mu.Lock()
+		defer mu.Unlock()
+		fmt.Fprintln(env.Stderr, text)
+	}
+	d, err := deploy.Load(o.Options)
+	if err != nil {
+		return err
+	}
+	o.Progress("checking the hosts")
+	plan, err := d.Check(ctx)
+	report := DeployReport{Changes: append([]string{}, plan...)}
+	if err == nil && o.dryRun {
+		err = d.CheckArchives(ctx)
+	}
+	if err == nil && !o.dryRun {
+		if err = d.Apply(ctx); err == nil {
+			ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %s", o.Timeout))
+			defer cancel()
+			report.Result, err = d.Wait(ctx)
+		}
+	}
+	report.Warnings = d.Warnings
+	for _, w := range d.Warnings {
+		o.Progress("Warning: " + w)
+	}
+	switch {
+	case errors.Is(err, deploy.ErrSharedHost):
+		return err
+	case errors.Is(err, deploy.ErrRefused):
+		return command.WithCode(command.ExitRefused, err)
+	case err != nil:
+		return command.InfraError(err)
+	case o.asJSON:
+		enc := json.NewEncoder(env.Stdout)
+		enc.SetIndent("", "  ")
+		enc.SetEscapeHTML(false)
+		return enc.Encode(report)
+	}
+	_, err = fmt.Fprint(env.Stdout, report.text(o.dryRun))
+	return err
+}
+
+func (r DeployReport) text(dryRun bool) string {
+	switch {
+	case dryRun && len(r.Changes) == 0:
+		return "Checks passed. The hosts need no change.\n"
+	case dryRun:
+		return "Checks passed. Without --dry-run:\n\n  " + strings.Join(r.Changes, "\n  ") + "\n"
+	}
+	text := fmt.Sprintf("Cluster %s is accepting writes, with primary %s.", r.Cluster, r.Primary)
+	if len(r.Changes) == 0 {
+		text += " The hosts needed no change."
+	}
+	text += "\n\n"
+	if r.DSN != "" {
+		text += "  " + r.DSN + "\n\n"
+	}
+	if r.PasswordFile != "" {
+		text += "The password is in " + r.PasswordFile + "; psql reads it if you set PGPASSFILE to that path.\n"
+	}
+	if r.Archive != "" {
+		text += "Backups are in " + r.Archive + ".\n"
+	}
+	if !r.Notifies {
+		text += "Nobody is told of alarms. Unless you scrape the metrics, add --notify FILE; see docs/notifications.md.\n"
+	}
+	return text + "To connect an application, run `holdfast proxy` beside it; see docs/cluster/proxy.md.\n"
+}

@@ -1,0 +1,299 @@
+//go:build linux
+
+package setupcmd
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/user"
+	"runtime"
+	gc "runtime/debug"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/maintenance"
+	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/node/pgversion"
+	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/sdnotify"
+	"github.com/holdfast-db/holdfast/internal/node/server"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
+)
+
+func newNodeCmd(env command.Env) *cobra.Command {
+	var file string
+	var check, debug bool
+	cmd := &cobra.Command{
+		Use:   "node --config FILE",
+		Short: "Run the cluster agent on this host",
+		Long: "Run the agent in the foreground. It manages Postgres in postgres.data, votes in Raft and performs\n" +
+			"failovers. Postgres keeps running across an agent restart, but a primary that can be replaced is\n" +
+			"stopped after 2 s without an agent. Generate the configuration with `holdfast cluster init`.",
+		Example: "  holdfast node --config /etc/holdfast/orders/node.yaml --check\n  holdfast node --config /etc/holdfast/orders/node.yaml",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, err := localnode.LoadConfig(env, file)
+			if err != nil {
+				return err
+			}
+			if check {
+				return checkNode(cmd.Context(), env, c)
+			}
+			if file == "" {
+				file = env.Getenv("HOLDFAST_CONFIG")
+			}
+			return runNode(cmd.Context(), env, c, file, debug, nil)
+		},
+	}
+	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
+	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
+	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
+	cmd.AddCommand(newNodeStopCmd(env), newNodePodCmd(env), newNodeCheckArchivesCmd(env))
+	return cmd
+}
+
+// newNodeCheckArchivesCmd is for `cluster deploy --dry-run`, on a host that has nothing installed yet.
+func newNodeCheckArchivesCmd(env command.Env) *cobra.Command {
+	var file string
+	cmd := &cobra.Command{
+		Use: "check-archives --config FILE", Short: "Check that this host can read the archives in node.yaml", Hidden: true, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, err := localnode.LoadConfig(env, file)
+			if err != nil {
+				return err
+			}
+			return node.CheckArchiveAccess(cmd.Context(), c)
+		},
+	}
+	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
+	return cmd
+}
+
+// nodeOptions checks what the configuration alone cannot say.
+func nodeOptions(ctx context.Context, env command.Env, c *config.Node) (process.Options, error) {
+	o := process.Options{Config: c, Version: env.Version}
+	id, err := pki.LoadIdentity(c.Identity)
+	if errors.Is(err, os.ErrNotExist) {
+		err = fmt.Errorf("%w. Copy the whole directory %s from the output of `holdfast cluster init` here", err, c.Node)
+	}
+	if err != nil {
+		return o, c.At("identity", err)
+	}
+	conf, err := id.TLS()
+	if err != nil {
+		return o, c.At("identity", err)
+	}
+	if err := checkCertificate(conf, c.Node, time.Now()); err != nil {
+		return o, c.At("identity", err)
+	}
+	if _, err := server.ReadToken(c.HTTP); err != nil {
+		return o, c.At("http.token", err)
+	}
+	if o.Exe, err = os.Executable(); err != nil {
+		return o, fmt.Errorf("find the holdfast binary: %w", err)
+	}
+	self, _ := c.Self()
+	if self.Witness {
+		return o, nil
+	}
+	if o.BinDir, err = pgversion.BinDir(ctx, c); err != nil {
+		return o, c.At("postgres.bin", err)
+	}
+	if err := checkRules(c); err != nil {
+		return o, err
+	}
+	if !node.InMemory(c.Run) {
+		return o, command.WithCode(command.ExitRefused, c.At("run", fmt.Errorf("%s is not in memory (tmpfs): its settings would survive a reboot and could let a former primary acknowledge unreplicated commits. "+
+			"Use a directory under /run, or under /dev/shm if /run is on disk (as in some containers)", c.Run)))
+	}
+	if err := checkReach(ctx, c); err != nil {
+		return o, command.WithCode(command.ExitRefused, err)
+	}
+	if env.Root {
+		if _, err := user.Lookup(c.Postgres.User); err != nil {
+			return o, c.At("postgres.user", fmt.Errorf("no such user, and Postgres never runs as root: create it with `adduser --system --group %s`, or choose another", c.Postgres.User))
+		}
+		o.OSUser = c.Postgres.User
+	}
+	if refused := node.CheckHost(ctx, o); len(refused) > 0 {
+		err = c.At(refused[0].Key, refused[0].Err)
+		if refused[0].Key == "members" { // the port
+			err = cmp.Or(maintenance.CheckNoPostgres(ctx, c), err)
+		}
+		return o, command.WithCode(command.ExitRefused, err)
+	}
+	return o, nil
+}
+
+// checkReach refuses an own address that only this host can reach, where other members
+// are elsewhere: a Debian host's own name stands for 127.0.1.1 in its /etc/hosts.
+func checkReach(ctx context.Context, c *config.Node) error {
+	if c.Listen != "" {
+		return nil
+	}
+	self, _ := c.Self()
+	loopback := func(address string) (yes, known bool) {
+		host, _, _ := net.SplitHostPort(address)
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		all, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+		return !slices.ContainsFunc(all, func(a net.IPAddr) bool { return !a.IP.IsLoopback() }), err == nil && len(all) > 0
+	}
+	if here, known := loopback(self.Address); !here || !known {
+		return nil
+	}
+	for _, m := range c.Members {
+		if here, known := loopback(m.Address); known && !here {
+			return c.At(fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)), fmt.Errorf(
+				"%s is a loopback address (check /etc/hosts for 127.0.1.1), but %s of %s is not: use an address that the other members can reach, in every node.yaml", self.Address, m.Address, m.Name))
+		}
+	}
+	return nil
+}
+
+// checkCertificate refuses what the other agents would refuse.
+func checkCertificate(conf *tls.Config, node string, now time.Time) error {
+	leaf := conf.Certificates[0].Leaf
+	if n := leaf.Subject.CommonName; n != node {
+		return fmt.Errorf("the certificate is for node %q, but the configuration is for %q: copy this node's own directory", n, node)
+	}
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: conf.RootCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Errorf("%w: check this host's clock, or run `holdfast cert renew DIR` on the machine with the CA key", err)
+	}
+	if err != nil {
+		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt must come from the same `holdfast cluster init`", err)
+	}
+	return nil
+}
+
+func checkNode(ctx context.Context, env command.Env, c *config.Node) error {
+	if err := node.CheckEdit(cmp.Or(maintenance.ConfigInForce(ctx, c.File()), c), c); err != nil {
+		return command.WithCode(command.ExitRefused, err)
+	}
+	o, err := nodeOptions(ctx, env, c)
+	if err != nil {
+		return err
+	}
+	if problems := append(checkPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckArchives(ctx, c), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
+		return command.WithCode(command.ExitRefused, errors.Join(problems...))
+	}
+	self, _ := c.Self()
+	what := "data at " + c.Postgres.Data
+	if self.Witness {
+		what = "a witness"
+	}
+	_, err = fmt.Fprintf(env.Stdout, "Checks passed: node %s of cluster %s, %s, with %d other members.\n", c.Node, c.Cluster, what, len(c.Members)-1)
+	return err
+}
+
+// checkPorts finds what is in the way of the agent's own addresses, unless it is
+// the agent itself.
+func checkPorts(ctx context.Context, c *config.Node) (problems []error) {
+	if localnode.AgentRuns(ctx, c) {
+		return nil
+	}
+	self, _ := c.Self()
+	addresses := map[string]string{fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)): c.BindAddress(self.Address)}
+	if !c.HTTPOff() {
+		addresses["http.listen"] = c.HTTP.Listen
+	}
+	for key, a := range addresses {
+		var lc net.ListenConfig
+		l, err := lc.Listen(ctx, "tcp", a)
+		switch {
+		case err == nil:
+			_ = l.Close()
+			continue
+		case errors.Is(err, syscall.EADDRINUSE):
+			err = fmt.Errorf("%s is in use by another program: stop it (see ss -ltnp) or choose another port; members must match on every node", a)
+		case errors.Is(err, syscall.EADDRNOTAVAIL):
+			err = fmt.Errorf("%s is not an address of this host (see ip addr): is this another node's configuration?", a)
+		}
+		problems = append(problems, c.At(key, err))
+	}
+	return problems
+}
+
+func runNode(ctx context.Context, env command.Env, c *config.Node, file string, debug bool, platform orchestrator.Platform) error {
+	neighbours := priority.Shared
+	if platform != nil {
+		neighbours = priority.Alone
+	}
+	levels := priority.Raise(neighbours)
+	o, err := nodeOptions(ctx, env, c)
+	if err != nil {
+		return err
+	}
+	if localnode.AgentRuns(ctx, c) {
+		return command.WithCode(command.ExitRefused, fmt.Errorf("another agent is using the runtime directory %s: stop it first", c.Run))
+	}
+	if problems := checkPorts(ctx, c); len(problems) > 0 { // before anything is made
+		return command.WithCode(command.ExitRefused, errors.Join(problems...))
+	}
+	level := slog.LevelInfo
+	if debug {
+		level = slog.LevelDebug
+	}
+	o.Log = slog.New(slog.NewTextHandler(env.Stderr, &slog.HandlerOptions{Level: level}))
+	notifier := sdnotify.Start(o.Log)
+	defer notifier.Close()
+	o.Notify, o.Platform = notifier.Notify, platform
+	o.Reread = func(ctx context.Context) (*config.Node, error) {
+		next, err := localnode.LoadConfig(env, file)
+		if err == nil {
+			err = node.CheckEdit(c, next)
+		}
+		if err == nil {
+			_, err = nodeOptions(ctx, env, next)
+		}
+		return next, err
+	}
+	o.Log.Info("process priorities", "agent_nice", levels.Own.Nice, "postgres_nice", levels.Supervised.Nice)
+	o.Calm = tuneRuntime()
+	if self, _ := c.Self(); !self.Witness && env.Getenv(node.UnguardedEnv) == "" {
+		if o.Guard, err = startGuard(o.Exe, file); err != nil {
+			return command.InfraError(err)
+		}
+	}
+	err = node.Run(ctx, o)
+	if errors.Is(err, process.ErrRefused) {
+		return command.WithCode(command.ExitRefused, err)
+	}
+	if ctx.Err() != nil && err == nil {
+		return nil
+	}
+	return command.InfraError(err)
+}
+
+// tuneRuntime sets the Go runtime up for an active agent, and returns process.Options.Calm.
+func tuneRuntime() func(calm bool) {
+	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
+	procs := runtime.GOMAXPROCS(0)
+	gc.SetGCPercent(activeGC)
+	return func(calm bool) {
+		if !calm {
+			gc.SetGCPercent(activeGC)
+			runtime.GOMAXPROCS(procs)
+			return
+		}
+		runtime.GOMAXPROCS(1) // waking a second CPU costs more than all the work at rest
+		gc.SetGCPercent(calmGC)
+		go gc.FreeOSMemory()
+	}
+}
