@@ -3,8 +3,10 @@ package lab
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -200,4 +202,23 @@ func clearEvidence(dir, key string) error {
 		}
 	}
 	return nil
+}
+
+// BuildFacts returns the version and, if the running program's file can be read, its SHA-256.
+func BuildFacts(version string) map[string]string {
+	b := map[string]string{VersionFact: version}
+	self, err := os.Executable()
+	if err != nil {
+		return b
+	}
+	f, err := os.Open(self)
+	if err != nil {
+		return b
+	}
+	defer func() { _ = f.Close() }()
+	h := sha256.New()
+	if _, err := io.Copy(h, f); err == nil {
+		b[BuildFact] = hex.EncodeToString(h.Sum(nil))
+	}
+	return b
 }

@@ -2,8 +2,10 @@ package lab
 
 import (
 	"embed"
+	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strings"
 
@@ -57,4 +59,27 @@ func Check(s *config.Study) error {
 		return s.At(fmt.Sprintf("setups[%d].aa", aa), fmt.Errorf("A/A pairs need the experiment %s: add it or remove `aa`", pairedExperiment))
 	}
 	return nil
+}
+
+// LoadStudy finds a study by its built-in name or reads its file.
+func LoadStudy(name string) (*config.Study, error) {
+	data, builtin := Builtin(name)
+	if !builtin {
+		var err error
+		if data, err = config.ReadFile(name); err != nil {
+			if errors.Is(err, os.ErrNotExist) {
+				return nil, fmt.Errorf("study %q is neither a file nor one of %s", name, strings.Join(Builtins(), ", "))
+			}
+			return nil, fmt.Errorf("read study: %w", err)
+		}
+	}
+	s, err := config.ParseStudy(name, data)
+	if err != nil {
+		return nil, err
+	}
+	s.SkipUnsupported = s.SkipUnsupported || builtin
+	if err := Check(s); err != nil {
+		return nil, err
+	}
+	return s, nil
 }

@@ -3,16 +3,23 @@ package node
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/bootstrap"
 	"github.com/holdfast-db/holdfast/internal/node/certwatch"
@@ -135,4 +142,73 @@ func CheckHostServices(c *config.Node) error {
 		return c.At("postgres.tls", err)
 	}
 	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
+}
+
+// CheckReach refuses an own address that only this host can reach, where other members
+// are elsewhere: a Debian host's own name stands for 127.0.1.1 in its /etc/hosts.
+func CheckReach(ctx context.Context, c *config.Node) error {
+	if c.Listen != "" {
+		return nil
+	}
+	self, _ := c.Self()
+	loopback := func(address string) (yes, known bool) {
+		host, _, _ := net.SplitHostPort(address)
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		all, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+		return !slices.ContainsFunc(all, func(a net.IPAddr) bool { return !a.IP.IsLoopback() }), err == nil && len(all) > 0
+	}
+	if here, known := loopback(self.Address); !here || !known {
+		return nil
+	}
+	for _, m := range c.Members {
+		if here, known := loopback(m.Address); known && !here {
+			return c.At(fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)), fmt.Errorf(
+				"%s is a loopback address (check /etc/hosts for 127.0.1.1), but %s of %s is not: use an address that the other members can reach, in every node.yaml", self.Address, m.Address, m.Name))
+		}
+	}
+	return nil
+}
+
+// CheckCertificate returns an error if the other agents would reject this node's certificate.
+func CheckCertificate(conf *tls.Config, node string, now time.Time) error {
+	leaf := conf.Certificates[0].Leaf
+	if n := leaf.Subject.CommonName; n != node {
+		return fmt.Errorf("the certificate is for node %q, but the configuration is for %q: copy this node's own directory", n, node)
+	}
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: conf.RootCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Errorf("%w: check this host's clock, or run `holdfast cert renew DIR` on the machine with the CA key", err)
+	}
+	if err != nil {
+		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt must come from the same `holdfast cluster init`", err)
+	}
+	return nil
+}
+
+// CheckPorts returns an error for each address on which the agent cannot listen, unless it runs already.
+func CheckPorts(ctx context.Context, c *config.Node) (problems []error) {
+	if admin.AgentRuns(ctx, c.Run) {
+		return nil
+	}
+	self, _ := c.Self()
+	addresses := map[string]string{fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)): c.BindAddress(self.Address)}
+	if !c.HTTPOff() {
+		addresses["http.listen"] = c.HTTP.Listen
+	}
+	for key, a := range addresses {
+		var lc net.ListenConfig
+		l, err := lc.Listen(ctx, "tcp", a)
+		switch {
+		case err == nil:
+			_ = l.Close()
+			continue
+		case errors.Is(err, syscall.EADDRINUSE):
+			err = fmt.Errorf("%s is in use by another program: stop it (see ss -ltnp) or choose another port; members must match on every node", a)
+		case errors.Is(err, syscall.EADDRNOTAVAIL):
+			err = fmt.Errorf("%s is not an address of this host (see ip addr): is this another node's configuration?", a)
+		}
+		problems = append(problems, c.At(key, err))
+	}
+	return problems
 }

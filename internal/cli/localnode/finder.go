@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -38,7 +37,7 @@ func (f *Agent) Socket(env command.Env) (string, error) {
 		if err == nil {
 			return api.AdminSocket(c.Run), nil
 		}
-		if run := config.RunDirOf(file); run != "" && AgentRuns(context.Background(), &config.Node{Run: run}) { // it reports the error itself
+		if run := config.RunDirOf(file); run != "" && admin.AgentRuns(context.Background(), run) { // it reports the error itself
 			return api.AdminSocket(run), nil
 		}
 		return "", err
@@ -129,16 +128,6 @@ func CompleteNodes(env command.Env, f *Agent) cobra.CompletionFunc {
 		}
 		return names, cobra.ShellCompDirectiveNoFileComp
 	}
-}
-
-// AgentRuns says whether an agent with this configuration's runtime directory answers.
-func AgentRuns(ctx context.Context, c *config.Node) bool {
-	d := net.Dialer{Timeout: time.Second}
-	conn, err := d.DialContext(ctx, "unix", api.AdminSocket(c.Run))
-	if err == nil {
-		_ = conn.Close()
-	}
-	return err == nil
 }
 
 // TellPrimary sends a request through c's agent.

@@ -1,13 +1,11 @@
 package measurecmd
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -145,7 +143,9 @@ It exits with 0 when a reboot is safe, 4 when it is not, and 2 when it cannot te
 func readDRBDStatus(ctx context.Context, file string, stdin io.Reader) ([]byte, error) {
 	switch file {
 	case "":
-		status, err := runDRBDSetup(ctx)
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		status, err := drbd.RunStatus(ctx)
 		return status, command.InfraError(err)
 	case "-":
 		return audit.ReadText(stdin)
@@ -156,29 +156,6 @@ func readDRBDStatus(ctx context.Context, file string, stdin io.Reader) ([]byte, 
 	}
 	defer f.Close()
 	return audit.ReadText(f)
-}
-
-func runDRBDSetup(ctx context.Context) ([]byte, error) {
-	// drbdsetup would load the module, and a check must change nothing.
-	if _, err := os.Stat("/proc/drbd"); err != nil {
-		return nil, errors.New("the drbd kernel module is not loaded; run this on a DRBD node (after `modprobe drbd`), or give its status with -f")
-	}
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	for _, name := range []string{"drbdsetup", "/usr/sbin/drbdsetup", "/sbin/drbdsetup"} {
-		if _, err := exec.LookPath(name); err != nil {
-			continue
-		}
-		var stderr bytes.Buffer
-		command := exec.CommandContext(ctx, name, "status", "--verbose", "--statistics")
-		command.Stderr = &stderr
-		out, err := command.Output()
-		if err != nil {
-			return nil, fmt.Errorf("drbdsetup status: %w: %s; try it as root", err, bytes.TrimSpace(stderr.Bytes()))
-		}
-		return out, nil
-	}
-	return nil, errors.New("drbdsetup is not installed; install drbd-utils, or run it in the Piraeus satellite pod and pipe its output to -f -")
 }
 
 func printAudit(env command.Env, report *audit.Report, asJSON bool) error {

@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -57,7 +54,21 @@ func newFailoverCmd(env command.Env) *cobra.Command {
 			if s, err = resolveTarget(cmd.Context(), env, &f, &c, args); err != nil { // the status may have changed during the prompt
 				return err
 			}
-			return forceFailover(cmd.Context(), env, &f, c, s)
+			agent, err := f.Client(env)
+			if err != nil {
+				return err
+			}
+			patience := switchWithin
+			if c.ReplaysArchive() {
+				patience = replayWithin
+			}
+			if s, err = agent.ForceFailover(cmd.Context(), c, s, patience); err != nil {
+				return localnode.WithExitCode(err)
+			}
+			ctx, cancel := context.WithTimeout(cmd.Context(), patience)
+			defer cancel()
+			_, err = fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).%s\n", s.Primary, s.Epoch, localnode.SubscriptionGaps(ctx, agent, s))
+			return err
 		},
 	}
 	cmd.ValidArgsFunction = localnode.CompleteNodes(env, &f)
@@ -90,46 +101,4 @@ func failoverCost(s api.Status, announced string) string {
 		return announced
 	}
 	return fmt.Sprintf("Primary %s is accepting writes. Use `holdfast switchover` to replace it without data loss.\n%s", s.Primary, announced)
-}
-
-// forceFailover sends the confirmation, and waits for as long as the members' WAL advances.
-func forceFailover(ctx context.Context, env command.Env, f *localnode.Agent, c cluster.Command, before api.Status) error {
-	socket, err := f.Socket(env)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	patience := switchWithin
-	if c.ReplaysArchive() {
-		patience = replayWithin
-	}
-	stalled := time.AfterFunc(patience, cancel)
-	defer stalled.Stop()
-	refused := make(chan error, 1)
-	go func() { // the agent replies only to refuse; success appears in the status
-		_, err := admin.Client{Socket: socket, CommandTimeout: math.MaxInt64}.Command(ctx, c)
-		if err != nil && ctx.Err() == nil {
-			refused <- localnode.WithExitCode(err)
-		}
-	}()
-	for last := before; ; {
-		var s api.Status
-		err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
-		if err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
-			_, err := fmt.Fprintf(env.Stdout, "Failed over to %s (epoch %d).%s\n", s.Primary, s.Epoch, localnode.SubscriptionGaps(ctx, admin.Client{Socket: socket}, s))
-			return err
-		}
-		if err == nil && !s.Open && admin.WALAdvanced(last, s) {
-			last = s
-			stalled.Reset(patience)
-		}
-		select {
-		case err := <-refused:
-			return err
-		case <-ctx.Done():
-			return command.InfraError(errors.New("the command is still in progress: see `holdfast status`"))
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
 }

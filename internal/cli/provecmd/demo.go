@@ -59,7 +59,7 @@ func newLabDemoCmd(env command.Env) *cobra.Command {
 }
 
 func labDemo(cmd *cobra.Command, env command.Env, f labRunFlags, processKill bool) error {
-	study, err := loadStudy(result.StudyDemo)
+	study, err := lab.LoadStudy(result.StudyDemo)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func demoPowerCut(cmd *cobra.Command, env command.Env, study *config.Study, f la
 func demoProcessKill(cmd *cobra.Command, env command.Env, binDir, out string, p quietProgress) (*result.Run, error) {
 	fmt.Fprintln(env.Stderr, "Starting three local nodes and killing the primary under a logged write load (about 1 minute).")
 	facts := local.Environment(cmd.Context(), binDir, "")
-	maps.Copy(facts, build(env))
+	maps.Copy(facts, lab.BuildFacts(env.Version))
 	facts["go"] = runtime.Version()
 	facts["place"] = "three nodes on this machine's loopback address, sharing its disk"
 	delete(facts, "filesystem") // describes the simulated disks

@@ -1,16 +1,9 @@
 package provecmd
 
 import (
-	"errors"
-	"fmt"
-	"os"
-	"strings"
-
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
-	"github.com/holdfast-db/holdfast/internal/config"
-	"github.com/holdfast-db/holdfast/internal/lab"
 )
 
 func newLabCmd(env command.Env) *cobra.Command {
@@ -26,27 +19,4 @@ func newLabCmd(env command.Env) *cobra.Command {
 	}
 	cmd.AddCommand(newLabRunCmd(env), newLabResumeCmd(env), newLabReportCmd(env), newLabRecheckCmd(env), newLabCompareCmd(env), newLabListCmd(env), newLabCleanCmd(env))
 	return cmd
-}
-
-// loadStudy finds a study by its built-in name or reads its file.
-func loadStudy(name string) (*config.Study, error) {
-	data, builtin := lab.Builtin(name)
-	if !builtin {
-		var err error
-		if data, err = config.ReadFile(name); err != nil {
-			if errors.Is(err, os.ErrNotExist) {
-				return nil, fmt.Errorf("study %q is neither a file nor one of %s", name, strings.Join(lab.Builtins(), ", "))
-			}
-			return nil, fmt.Errorf("read study: %w", err)
-		}
-	}
-	s, err := config.ParseStudy(name, data)
-	if err != nil {
-		return nil, err
-	}
-	s.SkipUnsupported = s.SkipUnsupported || builtin
-	if err := lab.Check(s); err != nil {
-		return nil, err
-	}
-	return s, nil
 }

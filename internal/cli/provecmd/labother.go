@@ -41,7 +41,7 @@ func newLabRecheckCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			again, err := lab.Recheck(cmd.Context(), args[0], run, build(env))
+			again, err := lab.Recheck(cmd.Context(), args[0], run, lab.BuildFacts(env.Version))
 			if err != nil {
 				return command.InfraError(err)
 			}
@@ -179,7 +179,7 @@ type LabLists struct {
 func labList(dir string) LabLists {
 	var l LabLists
 	for _, n := range lab.Builtins() {
-		if s, err := loadStudy(n); err == nil {
+		if s, err := lab.LoadStudy(n); err == nil {
 			l.Studies = append(l.Studies, listed{Name: n, About: s.About})
 		}
 	}

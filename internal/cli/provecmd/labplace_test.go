@@ -23,7 +23,7 @@ func (paidPlace) Quote(context.Context, place.Needs) (place.Quote, error) {
 }
 
 func TestPaidRunNeedsApproval(t *testing.T) {
-	study, err := loadStudy("published-postgres")
+	study, err := lab.LoadStudy("published-postgres")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func TestPaidRunNeedsApproval(t *testing.T) {
 
 func TestPlaceFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "my hosts.yaml")
-	study, err := loadStudy("quick")
+	study, err := lab.LoadStudy("quick")
 	if err != nil {
 		t.Fatal(err)
 	}

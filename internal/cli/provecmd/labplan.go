@@ -34,7 +34,7 @@ func newRunner(env command.Env, study *config.Study, seed uint64, f labRunFlags,
 	if err != nil {
 		return nil, command.InfraError(err)
 	}
-	facts := build(env)
+	facts := lab.BuildFacts(env.Version)
 	facts["go"] = runtime.Version()
 	if provider.Capabilities().Has(place.CanControlDisk) { // the selftest checks the simulated disks
 		facts["selftest"] = selftestNote(env, study, facts[lab.BuildFact])

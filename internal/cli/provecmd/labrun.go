@@ -84,7 +84,7 @@ func completeStudies(*cobra.Command, []string, string) ([]string, cobra.ShellCom
 }
 
 func labRun(cmd *cobra.Command, env command.Env, name string, f labRunFlags) error {
-	study, err := loadStudy(name)
+	study, err := lab.LoadStudy(name)
 	if err != nil {
 		return err
 	}
@@ -204,7 +204,7 @@ func addToRun(cmd *cobra.Command, env command.Env, study *config.Study, f labRun
 	if err != nil {
 		return command.WithCode(command.ExitRefused, err)
 	}
-	run, study, err := lab.Extend(f.out, study, build(env))
+	run, study, err := lab.Extend(f.out, study, lab.BuildFacts(env.Version))
 	unlock()
 	if errors.Is(err, lab.ErrHoldsRun) || errors.Is(err, lab.ErrEdited) {
 		return command.WithCode(command.ExitRefused, err)
@@ -216,7 +216,7 @@ func addToRun(cmd *cobra.Command, env command.Env, study *config.Study, f labRun
 
 // goOn runs what a run has not got yet.
 func goOn(cmd *cobra.Command, env command.Env, run *result.Run, study *config.Study, f labRunFlags) error {
-	if err := lab.SameBuild(run, build(env)); err != nil {
+	if err := lab.SameBuild(run, lab.BuildFacts(env.Version)); err != nil {
 		return err
 	}
 	saved, err := lab.SavedFlags(f.out)

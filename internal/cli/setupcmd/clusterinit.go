@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/provision/deploy"
+	"github.com/holdfast-db/holdfast/internal/provision/inherit"
 )
 
 type clusterInit struct {
@@ -42,7 +43,7 @@ type Generated struct {
 	Mode       string `json:"mode,omitempty"`        // empty if the first node takes it from the archive
 	ModeReason string `json:"mode_reason,omitempty"` // why the default is not required
 
-	Description *inheritance `json:"description,omitempty"` // with --from-archive
+	Description *inherit.Result `json:"description,omitempty"` // with --from-archive
 }
 
 type generatedNode struct {
@@ -115,11 +116,11 @@ func runClusterInit(ctx context.Context, env command.Env, o clusterInit, name st
 	if err := config.CheckClusterName(name); err != nil {
 		return err
 	}
-	o.spec.Name, o.out, o.layout = name, cmp.Or(o.out, name), withDefaultPaths(o.layout, name)
+	o.spec.Name, o.out, o.layout = name, cmp.Or(o.out, name), o.layout.WithDefaultPaths(name)
 	if err := o.archives.apply(&o.spec); err != nil {
 		return err
 	}
-	inherited := readInheritance(ctx, o.archives.from.Options, o.archives.to.Options, o.archives.recovery.Options.Target)
+	inherited := inherit.Read(ctx, o.archives.from.Options, o.archives.to.Options, o.archives.recovery.Options.Target)
 	if err := o.completeSpec(inherited); err != nil {
 		return err
 	}
@@ -133,10 +134,10 @@ func runClusterInit(ctx context.Context, env command.Env, o clusterInit, name st
 	}
 	text := initSteps(o)
 	if inherited != nil {
-		text += inherited.text()
+		text += inherited.Text()
 	}
-	if inherited != nil && len(inherited.packages()) > 0 {
-		if err := deploy.SaveExtensions(o.out, inherited.packages()); err != nil {
+	if inherited != nil && len(inherited.Packages()) > 0 {
+		if err := deploy.SaveExtensions(o.out, inherited.Packages()); err != nil {
 			return fmt.Errorf("save the old cluster's extensions: %w: remove %s and try again", err, o.out)
 		}
 	}
@@ -150,19 +151,12 @@ func runClusterInit(ctx context.Context, env command.Env, o clusterInit, name st
 	return command.PrintJSONOrText(env.Stdout, o.asJSON, result, text)
 }
 
-func withDefaultPaths(l clustergen.Layout, name string) clustergen.Layout {
-	l.Etc = cmp.Or(l.Etc, "/etc/holdfast/"+name)
-	l.State = cmp.Or(l.State, "/var/lib/holdfast/"+name)
-	l.Run = cmp.Or(l.Run, "/run/holdfast/"+name)
-	l.Data = cmp.Or(l.Data, "/var/lib/postgresql/holdfast/"+name)
-	return l
-}
-
 // completeSpec adds the members and the settings to o.spec. inherited may be nil.
-func (o *clusterInit) completeSpec(inherited *inheritance) (err error) {
+func (o *clusterInit) completeSpec(inherited *inherit.Result) (err error) {
 	described := inherited != nil && inherited.Read
+	heir := inherit.Cluster{Spec: &o.spec, Out: o.out, Memory: o.memory, Given: o.given}
 	if described {
-		inherited.inheritPorts(o)
+		inherited.Ports(heir, &o.port, &o.agentPort, &o.layout.HTTPPort)
 	}
 	for _, s := range o.nodes {
 		m, err := clustergen.ParseMember(s, o.port, o.agentPort)
@@ -183,10 +177,10 @@ func (o *clusterInit) completeSpec(inherited *inheritance) (err error) {
 		}
 	}
 	if described {
-		if err := inherited.inherit(o); err != nil {
+		if err := inherited.Apply(heir); err != nil {
 			return err
 		}
-	} else if inherited != nil && !inherited.absent {
+	} else if inherited != nil && !inherited.Absent {
 		return nil // the first node can read the old cluster's mode
 	}
 	return o.chooseMode()

@@ -5,18 +5,11 @@ package setupcmd
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"os/user"
-	"runtime"
-	gc "runtime/debug"
-	"slices"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -26,6 +19,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
@@ -98,7 +93,7 @@ func nodeOptions(ctx context.Context, env command.Env, c *config.Node) (process.
 	if err != nil {
 		return o, c.At("identity", err)
 	}
-	if err := checkCertificate(conf, c.Node, time.Now()); err != nil {
+	if err := node.CheckCertificate(conf, c.Node, time.Now()); err != nil {
 		return o, c.At("identity", err)
 	}
 	if _, err := server.ReadToken(c.HTTP); err != nil {
@@ -121,7 +116,7 @@ func nodeOptions(ctx context.Context, env command.Env, c *config.Node) (process.
 		return o, command.WithCode(command.ExitRefused, c.At("run", fmt.Errorf("%s is not in memory (tmpfs): its settings would survive a reboot and could let a former primary acknowledge unreplicated commits. "+
 			"Use a directory under /run, or under /dev/shm if /run is on disk (as in some containers)", c.Run)))
 	}
-	if err := checkReach(ctx, c); err != nil {
+	if err := node.CheckReach(ctx, c); err != nil {
 		return o, command.WithCode(command.ExitRefused, err)
 	}
 	if env.Root {
@@ -140,48 +135,6 @@ func nodeOptions(ctx context.Context, env command.Env, c *config.Node) (process.
 	return o, nil
 }
 
-// checkReach refuses an own address that only this host can reach, where other members
-// are elsewhere: a Debian host's own name stands for 127.0.1.1 in its /etc/hosts.
-func checkReach(ctx context.Context, c *config.Node) error {
-	if c.Listen != "" {
-		return nil
-	}
-	self, _ := c.Self()
-	loopback := func(address string) (yes, known bool) {
-		host, _, _ := net.SplitHostPort(address)
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		all, err := net.DefaultResolver.LookupIPAddr(ctx, host)
-		return !slices.ContainsFunc(all, func(a net.IPAddr) bool { return !a.IP.IsLoopback() }), err == nil && len(all) > 0
-	}
-	if here, known := loopback(self.Address); !here || !known {
-		return nil
-	}
-	for _, m := range c.Members {
-		if here, known := loopback(m.Address); known && !here {
-			return c.At(fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)), fmt.Errorf(
-				"%s is a loopback address (check /etc/hosts for 127.0.1.1), but %s of %s is not: use an address that the other members can reach, in every node.yaml", self.Address, m.Address, m.Name))
-		}
-	}
-	return nil
-}
-
-// checkCertificate refuses what the other agents would refuse.
-func checkCertificate(conf *tls.Config, node string, now time.Time) error {
-	leaf := conf.Certificates[0].Leaf
-	if n := leaf.Subject.CommonName; n != node {
-		return fmt.Errorf("the certificate is for node %q, but the configuration is for %q: copy this node's own directory", n, node)
-	}
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: conf.RootCAs, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
-	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-		return fmt.Errorf("%w: check this host's clock, or run `holdfast cert renew DIR` on the machine with the CA key", err)
-	}
-	if err != nil {
-		return fmt.Errorf("the certificate is not valid for this cluster: %w; node.crt and ca.crt must come from the same `holdfast cluster init`", err)
-	}
-	return nil
-}
-
 func checkNode(ctx context.Context, env command.Env, c *config.Node) error {
 	if err := node.CheckEdit(cmp.Or(maintenance.ConfigInForce(ctx, c.File()), c), c); err != nil {
 		return command.WithCode(command.ExitRefused, err)
@@ -190,7 +143,7 @@ func checkNode(ctx context.Context, env command.Env, c *config.Node) error {
 	if err != nil {
 		return err
 	}
-	if problems := append(checkPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckArchives(ctx, c), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
+	if problems := append(node.CheckPorts(ctx, c), node.CheckHostServices(c), node.CheckDirectory(ctx, o), node.CheckArchives(ctx, c), node.CheckFiles(ctx, o)); errors.Join(problems...) != nil {
 		return command.WithCode(command.ExitRefused, errors.Join(problems...))
 	}
 	self, _ := c.Self()
@@ -200,34 +153,6 @@ func checkNode(ctx context.Context, env command.Env, c *config.Node) error {
 	}
 	_, err = fmt.Fprintf(env.Stdout, "Checks passed: node %s of cluster %s, %s, with %d other members.\n", c.Node, c.Cluster, what, len(c.Members)-1)
 	return err
-}
-
-// checkPorts finds what is in the way of the agent's own addresses, unless it is
-// the agent itself.
-func checkPorts(ctx context.Context, c *config.Node) (problems []error) {
-	if localnode.AgentRuns(ctx, c) {
-		return nil
-	}
-	self, _ := c.Self()
-	addresses := map[string]string{fmt.Sprintf("members[%d].address", slices.Index(c.Members, self)): c.BindAddress(self.Address)}
-	if !c.HTTPOff() {
-		addresses["http.listen"] = c.HTTP.Listen
-	}
-	for key, a := range addresses {
-		var lc net.ListenConfig
-		l, err := lc.Listen(ctx, "tcp", a)
-		switch {
-		case err == nil:
-			_ = l.Close()
-			continue
-		case errors.Is(err, syscall.EADDRINUSE):
-			err = fmt.Errorf("%s is in use by another program: stop it (see ss -ltnp) or choose another port; members must match on every node", a)
-		case errors.Is(err, syscall.EADDRNOTAVAIL):
-			err = fmt.Errorf("%s is not an address of this host (see ip addr): is this another node's configuration?", a)
-		}
-		problems = append(problems, c.At(key, err))
-	}
-	return problems
 }
 
 func runNode(ctx context.Context, env command.Env, c *config.Node, file string, debug bool, platform orchestrator.Platform) error {
@@ -240,10 +165,10 @@ func runNode(ctx context.Context, env command.Env, c *config.Node, file string, 
 	if err != nil {
 		return err
 	}
-	if localnode.AgentRuns(ctx, c) {
+	if admin.AgentRuns(ctx, c.Run) {
 		return command.WithCode(command.ExitRefused, fmt.Errorf("another agent is using the runtime directory %s: stop it first", c.Run))
 	}
-	if problems := checkPorts(ctx, c); len(problems) > 0 { // before anything is made
+	if problems := node.CheckPorts(ctx, c); len(problems) > 0 { // before anything is made
 		return command.WithCode(command.ExitRefused, errors.Join(problems...))
 	}
 	level := slog.LevelInfo
@@ -265,9 +190,9 @@ func runNode(ctx context.Context, env command.Env, c *config.Node, file string, 
 		return next, err
 	}
 	o.Log.Info("process priorities", "agent_nice", levels.Own.Nice, "postgres_nice", levels.Supervised.Nice)
-	o.Calm = tuneRuntime()
+	o.Calm = process.TuneRuntime()
 	if self, _ := c.Self(); !self.Witness && env.Getenv(node.UnguardedEnv) == "" {
-		if o.Guard, err = startGuard(o.Exe, file); err != nil {
+		if o.Guard, err = guard.Start(o.Exe, file, os.Environ()); err != nil {
 			return command.InfraError(err)
 		}
 	}
@@ -279,21 +204,4 @@ func runNode(ctx context.Context, env command.Env, c *config.Node, file string, 
 		return nil
 	}
 	return command.InfraError(err)
-}
-
-// tuneRuntime sets the Go runtime up for an active agent, and returns process.Options.Calm.
-func tuneRuntime() func(calm bool) {
-	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
-	procs := runtime.GOMAXPROCS(0)
-	gc.SetGCPercent(activeGC)
-	return func(calm bool) {
-		if !calm {
-			gc.SetGCPercent(activeGC)
-			runtime.GOMAXPROCS(procs)
-			return
-		}
-		runtime.GOMAXPROCS(1) // waking a second CPU costs more than all the work at rest
-		gc.SetGCPercent(calmGC)
-		go gc.FreeOSMemory()
-	}
 }

@@ -7,15 +7,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"os"
-	"os/exec"
-	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
@@ -89,26 +87,6 @@ func stopOptions(ctx context.Context, env command.Env, file string, inForce *con
 	return o, err
 }
 
-// startGuard starts it; what it returns tells it whether Postgres has to be stopped
-// once this process is gone.
-func startGuard(exe, file string) (tell func(stop bool), err error) {
-	cmd := exec.Command(exe, "node-guard", "--config", file) //nolint:noctx // it outlives us
-	if levels, _ := priority.Current(); levels.GroupNotRaised {
-		cmd.Args = append(cmd.Args, "--lower-sessions")
-	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a terminal's Ctrl-C is for the agent
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		return nil, fmt.Errorf("start the guard: %w", err)
-	}
-	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start the guard: %w", err)
-	}
-	go func() { _ = cmd.Wait() }()
-	return func(stop bool) { _, _ = in.Write(guard.Message(stop)) }, nil
-}
-
 func newNodeStopCmd(env command.Env) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
@@ -125,7 +103,7 @@ func newNodeStopCmd(env command.Env) *cobra.Command {
 				return err
 			}
 			roster, _ := membership.Load(o.Config) // usable after an error
-			unannounced := len(roster.Members()) > 1 && !localnode.AgentRuns(cmd.Context(), o.Config) && maintenance.PostgresRuns(o.Config)
+			unannounced := len(roster.Members()) > 1 && !admin.AgentRuns(cmd.Context(), o.Config.Run) && maintenance.PostgresRuns(o.Config)
 			if err := maintenance.StopNode(cmd.Context(), o, env.Stdout); err != nil {
 				return command.InfraError(err)
 			}

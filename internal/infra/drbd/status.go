@@ -3,9 +3,13 @@ package drbd
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
+	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -178,4 +182,26 @@ func (p *Peer) set(key, value string) (err error) {
 		device().OutOfSyncKiB, err = strconv.ParseInt(value, 10, 64)
 	}
 	return err
+}
+
+// RunStatus returns the output of `drbdsetup status` on this host.
+func RunStatus(ctx context.Context) ([]byte, error) {
+	// drbdsetup would load the module, and a check must change nothing.
+	if _, err := os.Stat("/proc/drbd"); err != nil {
+		return nil, errors.New("the drbd kernel module is not loaded; run this on a DRBD node (after `modprobe drbd`), or give its status with -f")
+	}
+	for _, name := range []string{"drbdsetup", "/usr/sbin/drbdsetup", "/sbin/drbdsetup"} {
+		if _, err := exec.LookPath(name); err != nil {
+			continue
+		}
+		var stderr bytes.Buffer
+		command := exec.CommandContext(ctx, name, "status", "--verbose", "--statistics")
+		command.Stderr = &stderr
+		out, err := command.Output()
+		if err != nil {
+			return nil, fmt.Errorf("drbdsetup status: %w: %s; try it as root", err, bytes.TrimSpace(stderr.Bytes()))
+		}
+		return out, nil
+	}
+	return nil, errors.New("drbdsetup is not installed; install drbd-utils, or run it in the Piraeus satellite pod and pipe its output to -f -")
 }

@@ -119,3 +119,13 @@ func (c Client) Call(ctx context.Context, method, path string, in, out any) erro
 		return json.Unmarshal(b, out)
 	}
 }
+
+// AgentRuns reports whether an agent accepts connections in this runtime directory.
+func AgentRuns(ctx context.Context, runDir string) bool {
+	d := net.Dialer{Timeout: time.Second}
+	conn, err := d.DialContext(ctx, "unix", api.AdminSocket(runDir))
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err == nil
+}

@@ -211,15 +211,15 @@ func (c Client) awaitPromotion(ctx context.Context, last api.Status, replays boo
 	for {
 		s, err := c.awaitStatus(ctx, stepTimeout, "the promotion", done)
 		fetches := replays && s.Recovering && !s.Known
-		if err == nil || ctx.Err() != nil || !fetches && !WALAdvanced(last, s) {
+		if err == nil || ctx.Err() != nil || !fetches && !walAdvanced(last, s) {
 			return s, err
 		}
 		last = s
 	}
 }
 
-// WALAdvanced reports whether a member that answers has received or replayed WAL since before.
-func WALAdvanced(before, now api.Status) bool {
+// walAdvanced reports whether a member that answers has received or replayed WAL since before.
+func walAdvanced(before, now api.Status) bool {
 	return anyMember(now, func(m api.Member) bool {
 		return m.LSN != "" && !anyMember(before, func(was api.Member) bool {
 			return was.Node == m.Node && was.LSN == m.LSN && was.Replayed == m.Replayed

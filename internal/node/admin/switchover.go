@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -62,4 +63,37 @@ func (c Client) Switchover(ctx context.Context, before api.Status, o SwitchoverO
 		return s, &RefusedError{fmt.Sprintf("switchover failed: %s is still the primary (epoch %d); no data was lost", s.Primary, s.Epoch)}
 	}
 	return s, nil
+}
+
+// ForceFailover sends a confirmed failover command, and returns the status once another primary accepts
+// writes. It gives up when no member's WAL has advanced for patience.
+func (c Client) ForceFailover(ctx context.Context, cmd cluster.Command, before api.Status, patience time.Duration) (api.Status, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stalled := time.AfterFunc(patience, cancel)
+	defer stalled.Stop()
+	refused := make(chan error, 1)
+	go func() { // the agent replies only to refuse; success appears in the status
+		_, err := Client{Socket: c.Socket, CommandTimeout: math.MaxInt64}.Command(ctx, cmd)
+		if err != nil && ctx.Err() == nil {
+			refused <- err
+		}
+	}()
+	for last := before; ; {
+		s, err := c.Status(ctx)
+		if err == nil && s.Open && s.Epoch >= before.Epoch && s.Primary != before.Primary {
+			return s, nil
+		}
+		if err == nil && !s.Open && walAdvanced(last, s) {
+			last = s
+			stalled.Reset(patience)
+		}
+		select {
+		case err := <-refused:
+			return s, err
+		case <-ctx.Done():
+			return s, errors.New("the command is still in progress: see `holdfast status`")
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
 }

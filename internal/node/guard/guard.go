@@ -13,7 +13,10 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
 // The messages from the agent to the guard.
@@ -32,9 +36,9 @@ const (
 	stopWithAgent = 's'
 )
 
-// Message returns what the agent writes to the guard's standard input. stop says whether the guard
+// encodeMessage returns what the agent writes to the guard's standard input. stop says whether the guard
 // must stop Postgres if the agent exits.
-func Message(stop bool) []byte {
+func encodeMessage(stop bool) []byte {
 	if stop {
 		return []byte{stopWithAgent}
 	}
@@ -208,3 +212,23 @@ func LogNote(stateDir string, log *slog.Logger) {
 
 // PathAccepted is answered with 200 once the agent has read the cluster state.
 const PathAccepted = "/accepted"
+
+// Start starts the guard for the node.yaml in file. The function that it returns tells the guard
+// whether to stop Postgres once this process has exited.
+func Start(exe, file string, environ []string) (tell func(stop bool), err error) {
+	cmd := exec.Command(exe, "node-guard", "--config", file) //nolint:noctx // it outlives us
+	if levels, _ := priority.Current(); levels.GroupNotRaised {
+		cmd.Args = append(cmd.Args, "--lower-sessions")
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a terminal's Ctrl-C is for the agent
+	cmd.Env = slices.Concat(environ, []string{"GOMAXPROCS=1"})
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, fmt.Errorf("start the guard: %w", err)
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("start the guard: %w", err)
+	}
+	go func() { _ = cmd.Wait() }()
+	return func(stop bool) { _, _ = in.Write(encodeMessage(stop)) }, nil
+}

@@ -13,6 +13,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
+	gc "runtime/debug"
 	"slices"
 	"strconv"
 	"sync"
@@ -263,3 +265,20 @@ func (p *Process) RequestLinkCheck() { p.checkLinks.Store(true) }
 
 // TakeLinkCheck is for the event loop. It reports whether a check was requested since its last call.
 func (p *Process) TakeLinkCheck() bool { return p.checkLinks.Swap(false) }
+
+// TuneRuntime sets the Go runtime up for an active agent, and returns Options.Calm.
+func TuneRuntime() func(calm bool) {
+	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
+	procs := runtime.GOMAXPROCS(0)
+	gc.SetGCPercent(activeGC)
+	return func(calm bool) {
+		if !calm {
+			gc.SetGCPercent(activeGC)
+			runtime.GOMAXPROCS(procs)
+			return
+		}
+		runtime.GOMAXPROCS(1) // waking a second CPU costs more than all the work at rest
+		gc.SetGCPercent(calmGC)
+		go gc.FreeOSMemory()
+	}
+}

@@ -257,3 +257,12 @@ func ParseMember(s string, port, agentPort int) (config.Member, error) {
 	}
 	return m, nil
 }
+
+// WithDefaultPaths fills the empty paths with the defaults for the cluster of that name.
+func (l Layout) WithDefaultPaths(name string) Layout {
+	l.Etc = cmp.Or(l.Etc, "/etc/holdfast/"+name)
+	l.State = cmp.Or(l.State, "/var/lib/holdfast/"+name)
+	l.Run = cmp.Or(l.Run, "/run/holdfast/"+name)
+	l.Data = cmp.Or(l.Data, "/var/lib/postgresql/holdfast/"+name)
+	return l
+}

@@ -1,4 +1,6 @@
-package setupcmd
+// Package inherit carries an old cluster's configuration over from its archive to a new cluster,
+// and lists what differs.
+package inherit
 
 import (
 	"context"
@@ -22,8 +24,8 @@ import (
 // descriptionTimeout bounds the wait for a bucket that only the hosts may be able to reach.
 const descriptionTimeout = 15 * time.Second
 
-// inheritance is what `cluster init --from-archive` did with the old cluster's description.
-type inheritance struct {
+// Result is what `cluster init --from-archive` did with the old cluster's description.
+type Result struct {
 	Read        bool                     `json:"read"`
 	Error       string                   `json:"error,omitempty"`
 	StoredAt    time.Time                `json:"stored_at,omitzero"`
@@ -32,18 +34,25 @@ type inheritance struct {
 	Differences []description.Difference `json:"differences"`
 
 	old    description.Description
-	absent bool // the archive has no description
+	Absent bool `json:"-"` // the archive has no description
+}
+
+// Cluster is the new cluster, as the flags of `cluster init` describe it.
+type Cluster struct {
+	Spec        *clustergen.Spec
+	Out, Memory string
+	Given       func(flag string) bool
 }
 
 // flagOfKey has the flags that keep a key of node.yaml from being inherited.
 var flagOfKey = map[string]string{"profile": "profile", "mode": "mode", "k": "k", "cross_zone": "cross-zone", "postgres.hba": "hba", "notify": "notify"}
 
-// readInheritance returns nil without --from-archive. A description that cannot be read is a difference.
-func readInheritance(ctx context.Context, from, to archive.Options, target restore.Target) *inheritance {
+// Read returns nil without --from-archive. A description that cannot be read is a difference.
+func Read(ctx context.Context, from, to archive.Options, target restore.Target) *Result {
 	if from.URL == "" {
 		return nil
 	}
-	h := &inheritance{Carried: []string{}, Differences: []description.Difference{}}
+	h := &Result{Carried: []string{}, Differences: []description.Difference{}}
 	err := h.read(ctx, from, target)
 	if err == nil {
 		h.Read, h.Major = true, h.old.Major
@@ -55,7 +64,7 @@ func readInheritance(ctx context.Context, from, to archive.Options, target resto
 		Next: "To carry the rest over, run this again with another --out and access to the archive from this machine" + later}
 	switch {
 	case errors.Is(err, archive.ErrNoDescription):
-		h.absent = true
+		h.Absent = true
 		d.Text = "the archive has none, so only the data, roles and PostgreSQL settings carry over"
 		d.Next = "Give the old cluster's flags again, and set its client rules, extensions, backup schedule and retention"
 	case errors.Is(err, archive.ErrEncrypted):
@@ -71,7 +80,7 @@ func readInheritance(ctx context.Context, from, to archive.Options, target resto
 	return h
 }
 
-func (h *inheritance) read(ctx context.Context, from archive.Options, target restore.Target) error {
+func (h *Result) read(ctx context.Context, from archive.Options, target restore.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, descriptionTimeout)
 	defer cancel()
 	a, err := archive.OpenURL(ctx, from)
@@ -92,8 +101,8 @@ func (h *inheritance) read(ctx context.Context, from archive.Options, target res
 	return err
 }
 
-// inheritPorts runs before the members are parsed.
-func (h *inheritance) inheritPorts(o *clusterInit) {
+// Ports replaces the ports that no flag gave. It runs before the members are parsed.
+func (h *Result) Ports(o Cluster, postgres, agent, http *int) {
 	old := h.old.Config()
 	i := slices.IndexFunc(old.Members, func(m config.Member) bool { return !m.Witness })
 	if i < 0 {
@@ -102,35 +111,35 @@ func (h *inheritance) inheritPorts(o *clusterInit) {
 	for _, p := range []struct {
 		flag, address string
 		port          *int
-	}{{"port", old.Members[i].Postgres, &o.port}, {"agent-port", old.Members[i].Address, &o.agentPort}, {"http-port", old.HTTP.Listen, &o.layout.HTTPPort}} {
+	}{{"port", old.Members[i].Postgres, postgres}, {"agent-port", old.Members[i].Address, agent}, {"http-port", old.HTTP.Listen, http}} {
 		_, text, _ := net.SplitHostPort(p.address)
-		if port, err := strconv.Atoi(text); err == nil && !o.given(p.flag) && port != *p.port {
+		if port, err := strconv.Atoi(text); err == nil && !o.Given(p.flag) && port != *p.port {
 			*p.port = port
 			h.Carried = append(h.Carried, "--"+p.flag+" "+text)
 		}
 	}
 }
 
-// inherit completes o.spec, and notes what that changed and what still differs.
-func (h *inheritance) inherit(o *clusterInit) error {
-	plain, err := o.spec.Config()
+// Apply completes o.Spec, and notes what that changed and what still differs.
+func (h *Result) Apply(o Cluster) error {
+	plain, err := o.Spec.Config()
 	if err != nil {
 		return fmt.Errorf("invalid configuration: %w", err)
 	}
-	added := o.spec.Inherit(h.old, func(key string) bool { return o.given(flagOfKey[key]) })
-	c, err := o.spec.Config()
+	added := o.Spec.Inherit(h.old, func(key string) bool { return o.Given(flagOfKey[key]) })
+	c, err := o.Spec.Config()
 	if err != nil {
 		return fmt.Errorf("invalid configuration: %w", err)
 	}
 	now := description.Of(c)
 	h.Carried = slices.Concat(h.Carried, description.Changes(description.Of(plain), now), h.carriedLater())
 	_, moved := description.Relocate(description.KeyHBA, h.old.HBA, h.old.Hosts(), now.Hosts())
-	h.Differences = append(h.Differences, slices.Concat(description.Compare(h.old, now), added, moved, h.clusterWideDifferences(o), h.hostDifferences(o), neededFiles(plain, c, o.out))...)
+	h.Differences = append(h.Differences, slices.Concat(description.Compare(h.old, now), added, moved, h.clusterWideDifferences(o), h.hostDifferences(o), neededFiles(plain, c, o.Out))...)
 	return nil
 }
 
 // carriedLater lists what is not in node.yaml.
-func (h *inheritance) carriedLater() (all []string) {
+func (h *Result) carriedLater() (all []string) {
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(h.old.Settings)), description.IsArchiver)
 	if len(names) > 0 {
 		all = append(all, "cluster-wide settings, if they fit the first node: "+strings.Join(names, ", "))
@@ -138,18 +147,19 @@ func (h *inheritance) carriedLater() (all []string) {
 	if len(h.old.HBA) > 0 {
 		all = append(all, "cluster-wide client rules: "+strings.Join(h.old.HBA, "; "))
 	}
-	if packages := h.packages(); len(packages) > 0 {
+	if packages := h.Packages(); len(packages) > 0 {
 		all = append(all, "extension packages, which `cluster deploy` installs from extensions.json: "+strings.Join(packages, ", "))
 	}
 	return all
 }
 
-func (h *inheritance) packages() []string {
+// Packages returns the extension packages that the new hosts need.
+func (h *Result) Packages() []string {
 	return slices.DeleteFunc(slices.Clone(h.old.Extensions.Packages), func(name string) bool { return !deploy.IsExtensionName(name) })
 }
 
-func (h *inheritance) clusterWideDifferences(o *clusterInit) (all []description.Difference) {
-	sized, _ := clustergen.MemorySettings(o.memory) // none without --memory
+func (h *Result) clusterWideDifferences(o Cluster) (all []description.Difference) {
+	sized, _ := clustergen.MemorySettings(o.Memory) // none without --memory
 	for _, name := range slices.Sorted(maps.Keys(h.old.Settings)) {
 		if description.IsArchiver(name) {
 			all = append(all, description.ArchiverDifference(description.KeySettings, name))
@@ -162,14 +172,14 @@ func (h *inheritance) clusterWideDifferences(o *clusterInit) (all []description.
 }
 
 // hostDifferences names what depends on how the new hosts are set up, and is therefore not inherited.
-func (h *inheritance) hostDifferences(o *clusterInit) (all []description.Difference) {
+func (h *Result) hostDifferences(o Cluster) (all []description.Difference) {
 	old := h.old.Config()
-	usual := withDefaultPaths(clustergen.Layout{User: "postgres"}, old.Cluster)
+	usual := clustergen.Layout{User: "postgres"}.WithDefaultPaths(old.Cluster)
 	for _, p := range []struct{ key, flag, was, usual string }{
 		{"identity", "etc", old.Identity, usual.Etc}, {"state", "state", old.State, usual.State}, {"run", "run", old.Run, usual.Run},
 		{"postgres.data", "data", old.Postgres.Data, usual.Data}, {"postgres.bin", "bin", old.Postgres.Bin, ""}, {"postgres.user", "user", old.Postgres.User, usual.User},
 	} {
-		if p.was != p.usual && !o.given(p.flag) {
+		if p.was != p.usual && !o.Given(p.flag) {
 			all = append(all, description.Difference{Key: p.key, Text: "it was " + p.was + ", and is the default", Next: "If the new hosts need it, give --" + p.flag})
 		}
 	}
@@ -202,8 +212,8 @@ func neededFiles(plain, c *config.Node, out string) []description.Difference {
 		Next: "Put them on every host, or remove their keys. `cluster deploy` uploads those of " + c.Identity + " from " + out}}
 }
 
-// text returns the end of the command's output.
-func (h *inheritance) text() string {
+// Text returns the end of the command's output.
+func (h *Result) Text() string {
 	var b strings.Builder
 	if h.Read {
 		fmt.Fprintf(&b, "\nThe archive describes cluster %s as of %s. It needs PostgreSQL %d (`cluster deploy --postgres %[3]d`).\n",
