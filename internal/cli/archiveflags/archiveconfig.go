@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -22,10 +21,8 @@ import (
 // configured returns the node.yaml that stands in for --from.
 func (f *Location) configured() (*config.Node, error) {
 	const hint = "name the archive with --from URL/CLUSTER, as in --from s3://bucket/prefix/shop"
-	file := cmp.Or(f.config, f.Env.Getenv("HOLDFAST_CONFIG"))
-	if found, _ := filepath.Glob("/etc/holdfast/*/node.yaml"); file == "" && len(found) == 1 {
-		file = found[0]
-	} else if file == "" {
+	file := localnode.ConfigFile(f.Env, f.config)
+	if file == "" {
 		return nil, errors.New(hint + ", or give a member's node.yaml with --config")
 	}
 	c, err := localnode.LoadConfig(f.Env, file)

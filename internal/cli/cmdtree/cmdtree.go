@@ -4,8 +4,10 @@ package cmdtree
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime"
 
 	"github.com/spf13/cobra"
 
@@ -52,8 +54,6 @@ func New(env command.Env, groups ...Group) *cobra.Command {
 		Version:       env.Version,
 		SilenceUsage:  true,
 		SilenceErrors: true,
-		Args:          knownCommand,
-		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	other := Group{ID: "other", Title: "Other commands:", Commands: []*cobra.Command{newVersionCmd(env), newReferenceCmd(env)}}
 	for _, group := range append(groups, other) {
@@ -78,3 +78,23 @@ It also measures what your storage costs each commit, and tests what a setup los
 const rootExample = `  holdfast demo                                 # compare setups and cut their power
   holdfast measure disk /var/lib/postgresql     # measure fsync latency
   holdfast cluster init orders --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3 --archive s3://backups/pg`
+
+func newVersionCmd(env command.Env) *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:     "version",
+		Short:   "Print the version",
+		Example: "  holdfast version --json",
+		RunE: func(*cobra.Command, []string) error {
+			if asJSON {
+				return json.NewEncoder(env.Stdout).Encode(map[string]string{
+					"version": env.Version, "go": runtime.Version(), "platform": runtime.GOOS + "/" + runtime.GOARCH,
+				})
+			}
+			_, err := fmt.Fprintf(env.Stdout, "holdfast %s (%s, %s/%s)\n", env.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+			return err
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}

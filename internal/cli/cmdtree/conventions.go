@@ -3,7 +3,6 @@ package cmdtree
 import (
 	"cmp"
 	"fmt"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,20 +14,23 @@ import (
 )
 
 // applyConventions gives cmd and its subcommands the same help layout and the same errors.
+// A command without Args takes no arguments, and one without RunE prints its help.
 func applyConventions(cmd *cobra.Command) {
 	cmd.Long, cmd.Example = command.WrapParagraphs(strings.TrimSpace(cmd.Long)), wrapExamples(cmd.Example)
+	check := cmd.Args
 	if IsGroup(cmd) {
-		cmd.Args = knownCommand
-	} else if reflect.ValueOf(cmd.Args).Pointer() == reflect.ValueOf(cobra.NoArgs).Pointer() { // it calls an argument an unknown command
-		cmd.Args = command.WantArgs(0, 0)
+		check = knownCommand
+	} else if check == nil {
+		check = command.WantArgs(0, 0)
 	}
-	if check := cmd.Args; check != nil {
-		cmd.Args = func(cmd *cobra.Command, args []string) error {
-			if err := check(cmd, args); err != nil {
-				return err
-			}
-			return requiredFlags(cmd)
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if err := check(cmd, args); err != nil {
+			return err
 		}
+		return requiredFlags(cmd)
+	}
+	if !cmd.Runnable() {
+		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	}
 	acceptFlagSynonyms(cmd)
 	for _, sub := range cmd.Commands() {

@@ -17,7 +17,6 @@ func newReferenceCmd(env command.Env) *cobra.Command {
 		Short:   "Print the command reference as Markdown or as a man page",
 		Example: "  holdfast reference --man | man -l -",
 		Hidden:  true,
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			render := MarkdownReference
 			if man {

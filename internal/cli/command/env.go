@@ -39,6 +39,7 @@ func LinuxOnly(name string) *cobra.Command {
 		Use:                name,
 		Short:              "(Linux only)",
 		DisableFlagParsing: true,
+		Args:               cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return fmt.Errorf("`%s` needs Linux, and this is %s; run it on a Linux server or in a Linux VM", cmd.CommandPath(), runtime.GOOS)
 		},

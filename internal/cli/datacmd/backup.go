@@ -21,8 +21,6 @@ func newBackupCmd(env command.Env) *cobra.Command {
 		Use:     "backup",
 		Short:   "Create, list, verify and prune backups",
 		Example: "  holdfast backup list --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newBackupCreateCmd(env), newBackupListCmd(env), newBackupVerifyCmd(env), newBackupPruneCmd(env), newBackupPinCmd(env), newBackupCopyCmd(env))
 	return cmd
@@ -56,7 +54,6 @@ func newBackupListCmd(env command.Env) *cobra.Command {
 		Use:     "list",
 		Short:   "List the backups and the time ranges that can be restored",
 		Example: "  holdfast backup list --from s3://backups/pg/shop",
-		Args:    command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			a, c, err := from.Load(cmd.Context(), timeline)
 			if err != nil {

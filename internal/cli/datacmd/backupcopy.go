@@ -55,7 +55,6 @@ func newBackupCopyCmd(env command.Env) *cobra.Command {
 		Short:   "Copy an archive to another bucket",
 		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.\nAfter a major upgrade, the copy continues beside the destination, as the archive does.",
 		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
-		Args:    command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if to.Options.URL == "" {
 				return errors.New("name the destination with --to URL/CLUSTER")

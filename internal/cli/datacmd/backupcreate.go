@@ -17,7 +17,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -55,11 +54,10 @@ func newBackupCreateCmd(env command.Env) *cobra.Command {
 			"With --incremental, only the pages that differ from the last backup are stored.\n" +
 			"If that backup cannot be built on, the new one is full, and the command says why.",
 		Example: "  holdfast backup create\n  holdfast backup create --incremental",
-		Args:    command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			var s api.Status
-			if err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
+			s, err := f.Status(ctx, env)
+			if err != nil {
 				return err
 			} else if s.Open && s.Archive.URL == "" {
 				return backup.ErrNotConfigured

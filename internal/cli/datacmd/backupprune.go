@@ -37,7 +37,6 @@ The WAL after the last verified backup stays for 35 days. The output says what k
 Damaged and incremental backups do not count towards --keep.
 Without --from, the default is the retention in node.yaml.`,
 		Example: "  holdfast backup prune --from s3://backups/pg/shop --keep-for 14d --keep 2 --dry-run",
-		Args:    command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("keep") && !cmd.Flags().Changed("keep-for") {
 				keep = from.Retention()

@@ -43,8 +43,6 @@ It never writes to the archive, and its subscriptions and scheduled jobs are off
 Branches live in --dir, $HOLDFAST_BRANCHES, /var/lib/holdfast-branches for root,
 or ~/.local/share/holdfast/branches.`,
 		Example: "  holdfast branch create trial --from s3://backups/pg/shop\n  holdfast branch drop trial",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.PersistentFlags().StringVar(&f.dir, "dir", "", "`directory` that holds the branches")
 	for _, sub := range []*cobra.Command{f.createCmd(), f.listCmd(), f.startCmd()} {
@@ -108,7 +106,6 @@ func (f *branchFlags) listCmd() *cobra.Command {
 		Use:     "list",
 		Short:   "List the branches on this host",
 		Example: "  holdfast branch list",
-		Args:    command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := f.store().List(cmd.Context())
 			if err != nil {

@@ -29,8 +29,6 @@ func newImportCmd(env command.Env) *cobra.Command {
 			"to the copy with a short pause of writes. Run the commands on any member. See docs/cluster/import.md.",
 		Example: "  holdfast import start postgres://holdfast_import@db.example.com/shop --check\n  holdfast import start postgres://holdfast_import@db.example.com/shop\n" +
 			"  holdfast import status\n  holdfast import cutover",
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newImportStartCmd(env), newImportStatusCmd(env), localnode.WithStatusJSON(env, newImportCutoverCmd), localnode.WithStatusJSON(env, newImportAbortCmd))
 	return cmd
@@ -40,9 +38,6 @@ func newImportCmd(env command.Env) *cobra.Command {
 func onImport(env command.Env, cmd *cobra.Command, run func(ctx context.Context, c pgimport.Client, args []string) error) *cobra.Command {
 	var f localnode.Agent
 	f.Register(cmd)
-	if cmd.Args == nil {
-		cmd.Args = cobra.NoArgs
-	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		socket, err := f.Socket(env)
 		if err != nil {

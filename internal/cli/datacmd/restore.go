@@ -39,7 +39,6 @@ It needs no running cluster and changes none. After any other failure, it remove
 With --delta, it overwrites a stopped data directory of that cluster; after a failure, run it again.`,
 		Example: `  holdfast restore --from s3://backups/pg/shop --to /srv/restored
   holdfast restore --from file:///backups/shop --to /srv/restored --to-time "10 minutes ago"`,
-		Args: command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o := recovery.Options
 			if o.Dir == "" {

@@ -45,7 +45,6 @@ func newUpgradeCmd(env command.Env) *cobra.Command {
 			"The agents finish the upgrade if the command is interrupted. Run it again to see the outcome.\n" +
 			"See docs/cluster/major-upgrade.md. For a minor version, use `holdfast restart --rolling`.",
 		Example: "  holdfast upgrade --bin /usr/lib/postgresql/18/bin --check\n  holdfast upgrade --bin /usr/lib/postgresql/18/bin",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			switch {
 			case u.abort && u.check:

@@ -38,7 +38,6 @@ If no setup meets the needs, the command names the nearest and exits with 4.`,
 		Example: `  holdfast advise --max-downtime 1h --size 20GB --growth 2GB
   holdfast advise --kubernetes --from disks.json --from network.json --write setup/
   holdfast advise --engine sqlite --max-loss 0 --without holdfast`,
-		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return o.run(env) },
 	}
 	o.registerNeeds(cmd)

@@ -24,8 +24,6 @@ func newCheckCmd(env command.Env) *cobra.Command {
 		Use:     "check",
 		Short:   "Check a cluster, Kubernetes or a DRBD node for risks to data",
 		Example: "  holdfast check cluster\n  holdfast check kubernetes\n  holdfast check drbd",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newCheckClusterCmd(env), newCheckKubernetesCmd(env), newCheckDRBDCmd(env))
 	return cmd
@@ -50,7 +48,6 @@ databases and none could be checked, and otherwise with 0.`,
 		Example: `  holdfast check kubernetes --context production
   holdfast check kubernetes -f manifests/
   kubectl kustomize . | holdfast check kubernetes -f - --json`,
-		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			inventory := &kubeaudit.Inventory{Namespace: options.Namespace}
 			var err error
@@ -119,7 +116,6 @@ drbdsetup status (DRBD 8.4 or 9), because LINSTOR can list a copy as UpToDate du
 It exits with 0 when a reboot is safe, 4 when it is not, and 2 when it cannot tell.`,
 		Example: `  holdfast check drbd
   ssh db1 sudo drbdsetup status --verbose --statistics | holdfast check drbd -f -`,
-		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			status, err := readDRBDStatus(cmd.Context(), file, env.Stdin)
 			if err != nil {

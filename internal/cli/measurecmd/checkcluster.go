@@ -9,7 +9,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
-	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/checklist"
 )
@@ -26,13 +25,12 @@ func newCheckClusterCmd(env command.Env) *cobra.Command {
 and what a failover would lose. Each finding names the consequence and the fix. The command changes
 nothing. It exits with 4 for a risk, with 2 when it cannot tell, and otherwise with 0.`,
 		Example: "  holdfast check cluster",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			socket, err := f.Socket(env)
+			agent, err := f.Client(env)
 			if err != nil {
 				return err
 			}
-			ctx, agent := cmd.Context(), admin.Client{Socket: socket, ReadTimeout: localnode.ReadTimeout}
+			ctx := cmd.Context()
 			var facts checklist.Facts
 			if facts.Status, err = agent.Status(ctx); err != nil {
 				return localnode.WithExitCode(err)

@@ -20,8 +20,6 @@ func newMeasureCmd(env command.Env) *cobra.Command {
 		Use:     "measure",
 		Short:   "Measure disk, network, SQLite and Postgres latency",
 		Example: "  holdfast measure disk /var/lib/postgresql\n  holdfast measure network 10.0.0.2:5432",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newMeasureDiskCmd(env), newMeasureNetworkCmd(env), newMeasureSQLiteCmd(env), newMeasurePostgresCmd(env))
 	return cmd

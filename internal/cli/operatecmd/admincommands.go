@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -57,12 +56,8 @@ func newAdminCmd(env command.Env, use, short, long string, kind cluster.CommandK
 	var f localnode.Agent
 	example := "  holdfast " + strings.ReplaceAll(use, "NODE", "b")
 	needsNode := strings.Contains(use, "NODE")
-	args := cobra.NoArgs
-	if needsNode {
-		args = command.WantArgs(1, 1)
-	}
 	var yes, full, noCheck bool
-	cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, Args: args, RunE: func(cmd *cobra.Command, args []string) error {
+	cmd := &cobra.Command{Use: use, Short: short, Long: long, Example: example, RunE: func(cmd *cobra.Command, args []string) error {
 		c := cluster.Command{Kind: kind, FullCopy: full}
 		var target string
 		if costs := costsOf[kind]; needsNode || costs != nil || kind == cluster.Restart {
@@ -89,7 +84,7 @@ func newAdminCmd(env command.Env, use, short, long string, kind cluster.CommandK
 				}
 			}
 		}
-		if _, err := localnode.SendCommand(cmd.Context(), env, &f, c); err != nil {
+		if _, err := f.Command(cmd.Context(), env, c); err != nil {
 			return err
 		}
 		said := done
@@ -104,7 +99,7 @@ func newAdminCmd(env command.Env, use, short, long string, kind cluster.CommandK
 	}}
 	f.Register(cmd)
 	if needsNode {
-		cmd.ValidArgsFunction = localnode.CompleteNodes(env, &f)
+		cmd.Args, cmd.ValidArgsFunction = command.WantArgs(1, 1), localnode.CompleteNodes(env, &f)
 	}
 	if kind == cluster.Reinit {
 		cmd.Flags().BoolVar(&full, "full", false, "copy everything into new files")
@@ -119,8 +114,8 @@ func newAdminCmd(env command.Env, use, short, long string, kind cluster.CommandK
 // resolveTarget returns the current status and sets c.Node to the node in args, if there is one.
 // It fails if that node is not a member.
 func resolveTarget(ctx context.Context, env command.Env, f *localnode.Agent, c *cluster.Command, args []string) (api.Status, error) {
-	var s api.Status
-	if err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil || len(args) == 0 {
+	s, err := f.Status(ctx, env)
+	if err != nil || len(args) == 0 {
 		return s, err
 	}
 	c.Node = cluster.NodeID(args[0])
@@ -204,8 +199,7 @@ func awaitOutcome(ctx context.Context, env command.Env, f *localnode.Agent, targ
 	defer cancel()
 	why := errors.New("the agent is unreachable")
 	for {
-		var s api.Status
-		err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
+		s, err := f.Status(ctx, env)
 		said := ""
 		if err == nil {
 			said, why = outcome(s, target)
@@ -266,14 +260,14 @@ func newSwitchoverCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			socket, err := f.Socket(env)
+			agent, err := f.Client(env)
 			if err != nil {
 				return err
 			}
-			if err := localnode.ConfirmSwitchover(ctx, env, admin.Client{Socket: socket}, s, string(c.Node), yes); err != nil {
+			if err := localnode.ConfirmSwitchover(ctx, env, agent, s, string(c.Node), yes); err != nil {
 				return err
 			}
-			after, err := admin.Client{Socket: socket, ReadTimeout: localnode.ReadTimeout, Warnings: env.Stderr}.Switchover(ctx, s,
+			after, err := agent.Switchover(ctx, s,
 				admin.SwitchoverOptions{Target: func(api.Status) string { return string(c.Node) }, Timeout: switchWithin, RequireDrain: requireDrain})
 			if err != nil {
 				if s.Paused && !s.Open {

@@ -30,8 +30,6 @@ func newDiskCmd(env command.Env) *cobra.Command {
 		Use:     "disk",
 		Short:   "Free space on a nearly full disk",
 		Example: "  holdfast disk shrink app events\n  holdfast disk release-wal",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newDiskShrinkCmd(env), localnode.WithStatusJSON(env, newDiskReleaseCmd))
 	return cmd
@@ -76,8 +74,8 @@ Run it on the primary, as root or as Postgres's user. You can interrupt it and r
 
 // primarySocket returns the socket of this host's Postgres, if that is the primary.
 func primarySocket(ctx context.Context, env command.Env, f *localnode.Agent) (string, error) {
-	var s api.Status
-	if err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
+	s, err := f.Status(ctx, env)
+	if err != nil {
 		return "", err
 	}
 	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == s.Primary })
@@ -115,7 +113,6 @@ you cannot restore past it until the archive works again and has a new base back
 
 Repair the archive instead if you can.`,
 		Example: "  holdfast disk release-wal --yes",
-		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return releaseWAL(cmd.Context(), env, &f, yes) },
 	}
 	f.Register(cmd)
@@ -124,8 +121,8 @@ Repair the archive instead if you can.`,
 }
 
 func releaseWAL(ctx context.Context, env command.Env, f *localnode.Agent, yes bool) error {
-	var s api.Status
-	if err := f.Call(ctx, env, http.MethodGet, "/status", nil, &s); err != nil {
+	s, err := f.Status(ctx, env)
+	if err != nil {
 		return err
 	}
 	if s.PrimaryAlarm(alarm.ArchiveFailing)+s.PrimaryAlarm(alarm.ArchiveCommandFailing)+s.PrimaryAlarm(alarm.ArchiveDiverged) == "" {

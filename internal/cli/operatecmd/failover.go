@@ -39,7 +39,7 @@ func newFailoverCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			r, err := localnode.SendCommand(cmd.Context(), env, &f, c)
+			r, err := f.Command(cmd.Context(), env, c)
 			if err != nil {
 				return err
 			}

@@ -28,8 +28,6 @@ func newPagesCmd(env command.Env) *cobra.Command {
 		Use:     "pages",
 		Short:   "Find and repair damaged pages",
 		Example: "  holdfast pages status\n  holdfast pages check",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newPagesStatusCmd(env), newPagesCheckCmd(env), localnode.WithStatusJSON(env, newPagesRepairCmd))
 	return cmd
@@ -39,11 +37,6 @@ func newPagesCmd(env command.Env) *cobra.Command {
 type pagesClient struct {
 	localnode.Agent
 	env command.Env
-}
-
-func (c *pagesClient) status(ctx context.Context) (s api.Status, err error) {
-	err = c.Call(ctx, c.env, http.MethodGet, "/status", nil, &s)
-	return s, err
 }
 
 func (c *pagesClient) send(ctx context.Context, req pagecheck.Request) (out pagecheck.Response, err error) {
@@ -73,9 +66,8 @@ func newPagesStatusCmd(env command.Env) *cobra.Command {
 		Short:   "Show each member's last page check, and what to do about damage",
 		Long:    "Show each member's last complete page check, the damage that is known, and the steps that remove it.\n\nExit code 3 means that a member is damaged.",
 		Example: "  holdfast pages status",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := c.status(cmd.Context())
+			s, err := c.Status(cmd.Context(), c.env)
 			if err != nil {
 				return err
 			}
@@ -179,7 +171,7 @@ func (c *pagesClient) await(ctx context.Context, awaited map[string]int) (s api.
 	}
 	for {
 		var err error
-		if s, err = c.status(ctx); err != nil {
+		if s, err = c.Status(ctx, c.env); err != nil {
 			return api.Status{}, err
 		}
 		var done, total int64

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"time"
 
@@ -22,19 +21,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// statusOf asks the agent anew at each call, so that it may restart in between.
-func statusOf(env command.Env, f *localnode.Agent) func(context.Context) (api.Status, error) {
-	return func(ctx context.Context) (s api.Status, err error) {
-		err = f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
-		return s, err
-	}
-}
-
 func runStatusWeb(ctx context.Context, env command.Env, f *localnode.Agent, address string, asJSON bool) error {
 	if _, err := f.Socket(env); err != nil {
 		return err
 	}
-	page, err := statuspage.ServeOrDefault(ctx, address, statusOf(env, f))
+	page, err := statuspage.ServeOrDefault(ctx, address, func(ctx context.Context) (api.Status, error) { return f.Status(ctx, env) })
 	if err != nil {
 		return fmt.Errorf("--listen %s: %w", address, err)
 	}
@@ -49,7 +40,7 @@ func runStatusWeb(ctx context.Context, env command.Env, f *localnode.Agent, addr
 }
 
 func writeStatusHTML(ctx context.Context, env command.Env, f *localnode.Agent, file string) error {
-	s, err := statusOf(env, f)(ctx)
+	s, err := f.Status(ctx, env)
 	if err != nil {
 		return err
 	}
@@ -76,7 +67,6 @@ func newStatusCmd(env command.Env) *cobra.Command {
 			"--verbose adds each member's LSN, whether it can be promoted without data loss, its Raft role and version.\n\n" +
 			"--web serves a read-only page that updates itself, and prints its address. It listens on loopback only.",
 		Example: "  holdfast status\n  holdfast status --watch\n  holdfast status --web\n  holdfast status --json | jq .primary",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
 			case web:
@@ -87,8 +77,7 @@ func newStatusCmd(env command.Env) *cobra.Command {
 				return writeStatusHTML(cmd.Context(), env, &f, html)
 			}
 			for {
-				var s api.Status
-				err := f.Call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
+				s, err := f.Status(cmd.Context(), env)
 				switch {
 				case cmd.Context().Err() != nil && watch:
 					return nil

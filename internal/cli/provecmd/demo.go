@@ -49,7 +49,6 @@ func newLabDemoCmd(env command.Env) *cobra.Command {
 		Long:  demoHelp,
 		Example: "  sudo holdfast demo\n" +
 			"  holdfast demo --process-kill --out my-run",
-		Args: command.WantArgs(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error { return labDemo(cmd, env, f, processKill) },
 	}
 	cmd.Flags().StringVar(&f.out, "out", "", "write results to this `directory` (default holdfast-runs/demo-TIME)")

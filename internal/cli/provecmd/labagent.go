@@ -28,7 +28,7 @@ func newLabAgentCmd(env command.Env) *cobra.Command {
 		"tunnel": func(ctx context.Context) error { return agent.Tunnel(ctx, env.Stdin, env.Stdout) },
 	} {
 		cmd.AddCommand(&cobra.Command{
-			Use: name, Args: cobra.NoArgs,
+			Use:  name,
 			RunE: func(cmd *cobra.Command, _ []string) error { return command.InfraError(run(cmd.Context())) },
 		})
 	}
@@ -42,7 +42,6 @@ func newLabHostCmd(env command.Env) *cobra.Command {
 		Use:    "lab-host",
 		Short:  "Run the init process of a lab host (started by the lab)",
 		Hidden: true,
-		Args:   cobra.NoArgs,
 		RunE:   func(*cobra.Command, []string) error { return command.InfraError(guest.Init()) },
 	}
 	cmd.AddCommand(

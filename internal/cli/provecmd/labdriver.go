@@ -24,7 +24,6 @@ func newLabDriverCmd(env command.Env) *cobra.Command {
 			"and report each write and its outcome. See docs/reference/formats.md for the configuration.",
 		Example: "  holdfast lab-driver < driver.json",
 		Hidden:  true,
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			cfg, err := driver.ReadConfig(env.Stdin, catalog.Engines()...)
 			if err != nil {
@@ -41,7 +40,6 @@ func newLabDriverCmd(env command.Env) *cobra.Command {
 		Short:   "Create, check or read the lab's SQLite database (started by the lab)",
 		Example: "  holdfast lab-driver sqlite < request.json",
 		Hidden:  true,
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return command.InfraError(sqlitedriver.Serve(cmd.Context(), env.Stdin, env.Stdout))
 		},

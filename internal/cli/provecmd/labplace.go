@@ -114,3 +114,39 @@ func confirmCost(ctx context.Context, env command.Env, yes bool, quote string) e
 		return err
 	}
 }
+
+func newLabCleanCmd(env command.Env) *cobra.Command {
+	var where string
+	cmd := &cobra.Command{
+		Use:   "clean",
+		Short: "Remove what killed runs left at a place",
+		Long: "Remove the processes, mounts, disks and rented servers of runs that were killed.\n" +
+			"Run folders are not touched.",
+		Example: "  holdfast lab clean\n  holdfast lab clean --place hetzner\n  holdfast lab clean --place hosts.yaml",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			study, err := atPlace(&config.Study{}, where)
+			if err != nil {
+				return err
+			}
+			flags, err := placeFlags(cmd, study, nil)
+			if err != nil {
+				return err
+			}
+			provider, err := newProvider(env, study, flags, command.NewProgress(env.Stderr).Step)
+			if err != nil {
+				return err
+			}
+			removed, err := provider.Clean(cmd.Context())
+			for _, r := range removed {
+				fmt.Fprintln(env.Stdout, r)
+			}
+			if err == nil && len(removed) == 0 {
+				fmt.Fprintln(env.Stdout, "nothing to clean")
+			}
+			return command.InfraError(err)
+		},
+	}
+	cmd.Flags().StringVar(&where, "place", "local", "a `place`, or a study or place file that describes one")
+	addPlaceFlags(cmd)
+	return cmd
+}

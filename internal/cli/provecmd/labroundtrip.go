@@ -37,7 +37,6 @@ func newLabRoundTripCmd(env command.Env) *cobra.Command {
 		Short:   "Measure round trips from a host of the lab",
 		Hidden:  true,
 		Example: `  echo '{"echo":"10.1.2.3:7000/TOKEN","dsn":"host=10.1.2.3 user=postgres","for_ms":1000}' | holdfast lab-roundtrip`,
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if echo != "" {
 				return serveEcho(cmd.Context(), env, echo)

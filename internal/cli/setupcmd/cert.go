@@ -16,7 +16,6 @@ import (
 func newCertCmd(env command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "cert", Short: "Renew a cluster's certificates", Example: "  holdfast cert renew orders",
-		Args: cobra.NoArgs, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newCertRenewCmd(env))
 	return cmd

@@ -34,7 +34,6 @@ func newClusterDemoCmd(env command.Env) *cobra.Command {
 			"and failovers.\n\n" +
 			"Requires PostgreSQL 13 to 19. Root is not needed; as root, Postgres runs as --user.",
 		Example: "  holdfast cluster demo\n  holdfast cluster demo --dir /var/tmp/demo --keep    # run it again to resume",
-		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runClusterDemo(cmd.Context(), env, o) },
 	}
 	f := cmd.Flags()

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/provision/deploy"
 	"github.com/holdfast-db/holdfast/internal/provision/inherit"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 type clusterInit struct {
@@ -222,7 +223,7 @@ func initSteps(o clusterInit) string {
 	p("Created %s with one directory per node and the CA key %s.", o.out, clustergen.CAKeyPath(o.out))
 	p("Keep it safe: you need it to replace a host, and anyone with the CA key can join the cluster.")
 	if filepath.Dir(etc) == "/etc/holdfast" {
-		p("\nTo install and start it on Debian or Ubuntu hosts, run `holdfast cluster deploy %s`. Or by hand:", shellWord(o.out))
+		p("\nTo install and start it on Debian or Ubuntu hosts, run `holdfast cluster deploy %s`. Or by hand:", shellword.Join(o.out))
 	}
 	p("\n1. Install holdfast and PostgreSQL on each host, then copy the node directories:\n")
 	for _, n := range o.spec.Nodes {
@@ -231,7 +232,7 @@ func initSteps(o clusterInit) string {
 		if strings.Contains(host, ":") {
 			scpHost = "[" + host + "]"
 		}
-		p("  ssh root@%s mkdir -p %s && scp -r %s/%s/. root@%s:%s/", host, etc, shellWord(o.out), n.Name, scpHost, etc)
+		p("  ssh root@%s mkdir -p %s && scp -r %s/%s/. root@%s:%s/", host, etc, shellword.Join(o.out), n.Name, scpHost, etc)
 	}
 	p("\n2. On each host, as root:\n\n  holdfast node --config %s/node.yaml --check", etc)
 	if unit := filepath.Base(etc); etc == "/etc/holdfast/"+unit {

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
 func newClusterJoinCmd(env command.Env) *cobra.Command {
@@ -82,5 +83,5 @@ func joinSteps(dir string, c *config.Node) string {
 	}
 	return fmt.Sprintf("Wrote %[1]s. Install %[2]s on %[3]s, then run:\n\n"+
 		"  ssh root@%[3]s mkdir -p %[4]s && scp -r %[1]s/. root@%[5]s:%[4]s/\n  ssh root@%[3]s %[6]s\n  ssh root@%[3]s %[7]s\n",
-		shellWord(filepath.Join(dir, c.Node)), software, host, c.Identity, scpHost, check, start)
+		shellword.Join(filepath.Join(dir, c.Node)), software, host, c.Identity, scpHost, check, start)
 }

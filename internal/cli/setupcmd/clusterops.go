@@ -25,17 +25,15 @@ import (
 func onAgent(env command.Env, cmd *cobra.Command, run func(ctx context.Context, c admin.Client, args []string) (string, error)) *cobra.Command {
 	var f localnode.Agent
 	f.Register(cmd)
-	if cmd.Args == nil {
-		cmd.Args = cobra.NoArgs
-	} else {
+	if cmd.Args != nil {
 		cmd.ValidArgsFunction = localnode.CompleteNodes(env, &f)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		socket, err := f.Socket(env)
+		client, err := f.Client(env)
 		if err != nil {
 			return err
 		}
-		text, err := run(cmd.Context(), admin.Client{Socket: socket, ReadTimeout: localnode.ReadTimeout, Warnings: env.Stderr}, args)
+		text, err := run(cmd.Context(), client, args)
 		switch {
 		case err == nil:
 			_, err = fmt.Fprintln(env.Stdout, text)

@@ -46,7 +46,6 @@ func newClusterRollbackCmd(env command.Env) *cobra.Command {
 			"members to the copy. Later commits stay in the archive, and --timeline alone brings them back.\n" +
 			"Run an interrupted command again to continue it. See docs/cluster/rollback.md.",
 		Example: "  holdfast cluster rollback --to-time \"14:30 UTC\"\n  holdfast cluster rollback --before-xid 7421 --dry-run",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			b.target, b.typed, b.acceptLoss, b.Progress = recovery.Options, recovery.TypedTarget(), recovery.Accept, env.Stderr
 			if b.abort && (b.dryRun || b.typed != "") {

@@ -24,8 +24,6 @@ func newConfigCmd(env command.Env) *cobra.Command {
 		Use:     "config",
 		Short:   "Change Postgres settings, or check and reload node.yaml",
 		Example: "  holdfast config set work_mem=16MB\n  holdfast config check node.yaml\n  holdfast config show",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newConfigCheckCmd(env), newConfigShowCmd(env), newConfigReloadCmd(env), newConfigSetCmd(env), newConfigUnsetCmd(env), newConfigListCmd(env))
 	return cmd
@@ -139,7 +137,6 @@ func newConfigShowCmd(env command.Env) *cobra.Command {
 		Use:     "show",
 		Short:   "Print a node's configuration with its defaults filled in",
 		Example: "  holdfast config show --config /etc/holdfast/orders/node.yaml",
-		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			c, err := localnode.LoadConfig(env, localnode.ConfigFile(env, file))
 			if err != nil {

@@ -24,7 +24,6 @@ func newConfigReloadCmd(env command.Env) *cobra.Command {
 			"postgres.slot_cap, replay, archive, hooks, notify, page_check and certificates apply without closing\n" +
 			"sessions. Changes that need a restart are listed. If the file has an error, nothing changes.",
 		Example: "  holdfast config reload",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var r api.Reload
 			if err := f.Call(cmd.Context(), env, http.MethodPost, "/reload", nil, &r); err != nil {

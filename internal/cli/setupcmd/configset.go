@@ -16,7 +16,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/cli/statustext"
 	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
-	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -84,7 +83,6 @@ func newConfigListCmd(env command.Env) *cobra.Command {
 		Short:   "List the Postgres settings and pg_hba rules of all members",
 		Long:    "List what ALTER SYSTEM, `holdfast config set`, node.yaml and postgresql.conf configure, in order of precedence.\nSettings that came with a restored or adopted database are in postgresql.conf.",
 		Example: "  holdfast config list\n  holdfast config list --json | jq .settings",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			r, err := requestSettings(cmd.Context(), env, &f, api.SettingsRequest{})
 			if err != nil {
@@ -105,11 +103,11 @@ func newConfigListCmd(env command.Env) *cobra.Command {
 }
 
 func requestSettings(ctx context.Context, env command.Env, f *localnode.Agent, q api.SettingsRequest) (api.SettingsReply, error) {
-	socket, err := f.Socket(env)
+	client, err := f.Client(env)
 	if err != nil {
 		return api.SettingsReply{}, err
 	}
-	r, err := admin.Client{Socket: socket}.Settings(ctx, q)
+	r, err := client.Settings(ctx, q)
 	return r, localnode.WithExitCode(err)
 }
 

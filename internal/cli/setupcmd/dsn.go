@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -97,8 +96,7 @@ func newDSNCmd(env command.Env) *cobra.Command {
 // dsnHosts asks the agent who is there and who leads; without one, the
 // configuration says who there is.
 func dsnHosts(cmd *cobra.Command, env command.Env, f *localnode.Agent) ([]dsn.Host, error) {
-	var s api.Status
-	err := f.Call(cmd.Context(), env, http.MethodGet, "/status", nil, &s)
+	s, err := f.Status(cmd.Context(), env)
 	var hosts []dsn.Host
 	if err == nil {
 		for _, m := range s.Members {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"slices"
 	"strconv"
@@ -41,7 +40,7 @@ func (c proxyChoice) find(ctx context.Context, env command.Env, f *localnode.Age
 	if file != nil {
 		s.Proxies = c.proxiesOf(ctx, env, file, host)
 	} else {
-		err = f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
+		s, err = f.Status(ctx, env)
 	}
 	s.Proxies = slices.DeleteFunc(s.Proxies, func(p protocol.Proxy) bool { return !p.Connected })
 	if c.address != "" && c.address != anyProxy {

@@ -40,7 +40,6 @@ func newNodeCmd(env command.Env) *cobra.Command {
 			"failovers. Postgres keeps running across an agent restart, but a primary that can be replaced is\n" +
 			"stopped after 2 s without an agent. Generate the configuration with `holdfast cluster init`.",
 		Example: "  holdfast node --config /etc/holdfast/orders/node.yaml --check\n  holdfast node --config /etc/holdfast/orders/node.yaml",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := localnode.LoadConfig(env, file)
 			if err != nil {
@@ -49,10 +48,7 @@ func newNodeCmd(env command.Env) *cobra.Command {
 			if check {
 				return checkNode(cmd.Context(), env, c)
 			}
-			if file == "" {
-				file = env.Getenv("HOLDFAST_CONFIG")
-			}
-			return runNode(cmd.Context(), env, c, file, debug, nil)
+			return runNode(cmd.Context(), env, c, cmp.Or(file, env.Getenv("HOLDFAST_CONFIG")), debug, nil)
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
@@ -66,7 +62,7 @@ func newNodeCmd(env command.Env) *cobra.Command {
 func newNodeCheckArchivesCmd(env command.Env) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
-		Use: "check-archives --config FILE", Short: "Check that this host can read the archives in node.yaml", Hidden: true, Args: cobra.NoArgs,
+		Use: "check-archives --config FILE", Short: "Check that this host can read the archives in node.yaml", Hidden: true,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := localnode.LoadConfig(env, file)
 			if err != nil {

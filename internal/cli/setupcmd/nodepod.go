@@ -28,7 +28,6 @@ func newNodePodCmd(env command.Env) *cobra.Command {
 		Use:    "pod",
 		Short:  "Run the agent in a pod of the Helm chart",
 		Hidden: true,
-		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.Config = env.Getenv("HOLDFAST_CONFIG")
 			if o.Config == "" || !o.IP.IsValid() {

@@ -32,7 +32,6 @@ func newNodeGuardCmd(env command.Env) *cobra.Command {
 		Use:    "node-guard --config FILE",
 		Short:  "Stop the primary's Postgres if its agent stays down",
 		Hidden: true,
-		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			priority.Raise(priority.Shared)
 			o, err := stopOptions(cmd.Context(), env, file, nil)
@@ -57,7 +56,6 @@ func newNodeBackupCmd(env command.Env) *cobra.Command {
 		Use:    backup.WorkerCommand,
 		Short:  "Take or verify a backup for the agent",
 		Hidden: true,
-		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return backup.Work(cmd.Context(), env.Stdin, env.Stdout)
 		},
@@ -96,7 +94,6 @@ func newNodeStopCmd(env command.Env) *cobra.Command {
 			"The node rejoins when its agent starts again. The systemd unit runs this command when the host\n" +
 			"reboots or powers off; with another supervisor, call it from your shutdown script.",
 		Example: "  holdfast node stop --config /etc/holdfast/orders/node.yaml",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := stopOptions(cmd.Context(), env, file, maintenance.ConfigInForce(cmd.Context(), cmp.Or(file, env.Getenv("HOLDFAST_CONFIG"))))
 			if err != nil {

@@ -26,8 +26,6 @@ func newNotifyCmd(env command.Env) *cobra.Command {
 		Use:     "notify",
 		Short:   "Test notifications",
 		Example: "  holdfast notify test",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newNotifyTestCmd(env))
 	return cmd
@@ -46,7 +44,6 @@ itself, and needs no agent. With --sqlite, the "holdfast sqlite" process of that
 
 Exit code 2 means that a delivery failed. Exit code 1 means that there was nothing to send.`,
 		Example: "  holdfast notify test\n  holdfast notify test --notify notify.yaml\n  holdfast notify test --sqlite app.db",
-		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			var results []notify.Result
 			switch {
@@ -58,8 +55,7 @@ Exit code 2 means that a delivery failed. Exit code 1 means that there was nothi
 					err = command.InfraError(err)
 				}
 			default:
-				var s api.Status
-				if f.Call(cmd.Context(), env, http.MethodGet, "/status", nil, &s) == nil && len(s.PendingReload) > 0 {
+				if s, err := f.Status(cmd.Context(), env); err == nil && len(s.PendingReload) > 0 {
 					fmt.Fprintf(env.Stderr, "Warning: %s. This test uses the receivers in force.\n", s.ReloadAdvice())
 				}
 				err = f.Call(cmd.Context(), env, http.MethodPost, api.PathNotifyTest, struct{}{}, &results)

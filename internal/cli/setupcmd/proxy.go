@@ -41,7 +41,6 @@ func newProxyCmd(env command.Env) *cobra.Command {
 			"FILE is a proxy.yaml from `holdfast proxy issue`, or a member's node.yaml. Flags override proxy.yaml.",
 		Example: "  holdfast proxy issue web --out proxy.yaml    # on a member\n  holdfast proxy --config proxy.yaml --listen 127.0.0.1:6432\n" +
 			"  holdfast proxy --config proxy.yaml --pool --direct-listen 127.0.0.1:6433 --read-listen 127.0.0.1:6434",
-		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := proxyOptions(env, file, state)
 			if err == nil {

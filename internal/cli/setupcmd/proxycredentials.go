@@ -121,7 +121,7 @@ func newProxyListCmd(env command.Env) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List proxy credentials and running proxies", Long: "List the issued credentials, and the proxies that the agents hear from.",
-		Example: "  holdfast proxy list\n  holdfast proxy list --json", Args: cobra.NoArgs,
+		Example: "  holdfast proxy list\n  holdfast proxy list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			agent, err := f.Client(env)
 			if err != nil {
@@ -131,8 +131,8 @@ func newProxyListCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return localnode.WithExitCode(err)
 			}
-			var s api.Status
-			if err := f.Call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err != nil {
+			s, err := f.Status(cmd.Context(), env)
+			if err != nil {
 				return err
 			}
 			if asJSON {

@@ -152,7 +152,7 @@ func TestWatchdog(t *testing.T) {
 	defer cancel()
 	notifier := sdnotify.Start(slog.Default())
 	o.Notify = notifier.Notify
-	h := stuck{slog.NewTextHandler(io.Discard, nil), &atomic.Bool{}, make(chan struct{})}
+	h := stuck{slog.NewTextHandler(io.Discard, nil), &atomic.Bool{}, make(chan struct{})} //nolint:sloglint // DiscardHandler would never call Handle
 	o.Log = slog.New(h)
 	ended := make(chan error, 1)
 	go func() {

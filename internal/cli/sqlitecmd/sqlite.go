@@ -39,8 +39,6 @@ func newSQLiteCmd(env command.Env) *cobra.Command {
 DB is a database file, or a directory whose databases are replicated together.
 URL is s3://bucket/prefix or file:///path, one per DB.`,
 		Example: "  holdfast sqlite replicate app.db s3://backups/app --exec ./server\n  holdfast sqlite status s3://backups/app",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 
 		SuggestionsMinimumDistance: 2,
 	}
@@ -83,7 +81,6 @@ func newSQLiteWatchdogCmd() *cobra.Command {
 		Use:    guard.Command,
 		Short:  "Run the application, and stop it at the end of its lease",
 		Hidden: true,
-		Args:   cobra.NoArgs,
 		RunE:   func(*cobra.Command, []string) error { return guard.Serve(os.Environ()) },
 	}
 }

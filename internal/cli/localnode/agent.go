@@ -76,20 +76,26 @@ func (f *Agent) Client(env command.Env) (admin.Client, error) {
 
 // Call sends a request to the agent on this host.
 func (f *Agent) Call(ctx context.Context, env command.Env, method, path string, in, out any) error {
-	socket, err := f.Socket(env)
+	client, err := f.Client(env)
 	if err != nil {
 		return err
 	}
-	return WithExitCode(admin.Client{Socket: socket, ReadTimeout: ReadTimeout}.Call(ctx, method, path, in, out))
+	return WithExitCode(client.Call(ctx, method, path, in, out))
 }
 
-// SendCommand sends an admin command to the agent on this host.
-func SendCommand(ctx context.Context, env command.Env, f *Agent, c cluster.Command) (api.Reply, error) {
-	socket, err := f.Socket(env)
+// Status returns the cluster's status. It finds the agent anew at each call.
+func (f *Agent) Status(ctx context.Context, env command.Env) (s api.Status, err error) {
+	err = f.Call(ctx, env, http.MethodGet, "/status", nil, &s)
+	return s, err
+}
+
+// Command sends an admin command to the agent on this host.
+func (f *Agent) Command(ctx context.Context, env command.Env, c cluster.Command) (api.Reply, error) {
+	client, err := f.Client(env)
 	if err != nil {
 		return api.Reply{}, err
 	}
-	r, err := admin.Client{Socket: socket, Warnings: env.Stderr}.Command(ctx, c)
+	r, err := client.Command(ctx, c)
 	return r, WithExitCode(err)
 }
 
@@ -112,8 +118,8 @@ func CompleteNodes(env command.Env, f *Agent) cobra.CompletionFunc {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		var names []string
-		var s api.Status
-		if err := f.Call(cmd.Context(), env, http.MethodGet, "/status", nil, &s); err == nil {
+		s, err := f.Status(cmd.Context(), env)
+		if err == nil {
 			for _, m := range s.Members {
 				if m.Postgres != "" {
 					names = append(names, m.Node+"\t"+m.RoleLabel()+", "+m.State.Label())
