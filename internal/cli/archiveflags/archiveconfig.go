@@ -67,7 +67,7 @@ func isArchiveOf(c *config.Node, name string) bool {
 	return name == c.Cluster
 }
 
-// OpenCurrent is open for a restore. On a member it first brings the archive up to date.
+// OpenCurrent is Open for a restore. On a member it first brings the archive up to date.
 func (f *Location) OpenCurrent(ctx context.Context, wanted restore.Options) (*archive.Archive, error) {
 	a, err := f.OpenNamed(ctx)
 	if err != nil {

@@ -24,7 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
-// Location locates an archive.
+// Location holds the flags that name an archive and give access to its bucket.
 type Location struct {
 	Options   archive.Options
 	pathStyle bool

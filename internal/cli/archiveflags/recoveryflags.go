@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
-// Recovery are the flags of every command that recovers a backup.
+// Recovery holds the flags of every command that recovers a backup.
 type Recovery struct {
 	Options restore.Options
 	target  []string // its flag and value, as typed

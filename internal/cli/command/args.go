@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// WantArgs refuses fewer arguments than least, and more than most where that is
-// not negative: it says which one is missing, with the command's own example.
+// WantArgs accepts from least to most arguments. A negative most means no limit.
+// Its error names the missing argument and shows the command's first example.
 func WantArgs(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		_, rest, _ := strings.Cut(cmd.Use, " ")
@@ -47,27 +47,29 @@ func argName(usage string, i int) string {
 	return "an argument"
 }
 
-// ErrNobody says that there was nobody to answer.
-var ErrNobody = WithCode(ExitRefused, errors.New("nothing was done: this command needs confirmation; check `holdfast status`, then add --yes"))
+// ErrUnconfirmed means that standard input ended before the prompt was answered.
+var ErrUnconfirmed = WithCode(ExitRefused, errors.New("nothing was done: this command needs confirmation; check `holdfast status`, then add --yes"))
 
-// Confirm says what a command is about to cost, and waits for a yes; yes stands for it.
-func Confirm(env Env, yes bool, cost string) error {
-	if _, err := fmt.Fprintln(env.Stdout, cost); err != nil || yes {
+// Confirm prints the consequence and prompts, unless --yes is set.
+func Confirm(env Env, yes bool, consequence string) error {
+	if _, err := fmt.Fprintln(env.Stdout, consequence); err != nil || yes {
 		return err
 	}
 	fmt.Fprint(env.Stdout, "Type yes to go on: ")
 	line, err := bufio.NewReader(env.Stdin).ReadString('\n')
 	switch {
 	case errors.Is(err, io.EOF) && line == "":
-		return ErrNobody
+		return ErrUnconfirmed
 	case strings.TrimSpace(line) != "yes":
 		return WithCode(ExitRefused, errors.New("nothing was done"))
 	}
 	return nil
 }
 
+// Continuation matches the break in an example that continues on the next line.
 var Continuation = regexp.MustCompile(` \\\n +`)
 
+// FirstExample returns the command's first example on one line.
 func FirstExample(cmd *cobra.Command) string {
 	example, _, _ := strings.Cut(strings.TrimSpace(Continuation.ReplaceAllString(cmd.Example, " ")), "\n")
 	return example

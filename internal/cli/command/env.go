@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Env is what a command may know of the process it runs in.
+// Env is a command's only access to the arguments, the environment and the standard streams.
 type Env struct {
 	Args    []string
 	Stdin   io.Reader

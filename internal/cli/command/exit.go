@@ -47,6 +47,7 @@ func WithCode(code int, err error) error {
 // InfraError marks a failure of the lab or of the machine.
 func InfraError(err error) error { return WithCode(ExitInfra, err) }
 
+// ExitCode returns the code that err carries. An error without one is a usage error.
 func ExitCode(err error) int {
 	var ce *CodedError
 	switch {

@@ -9,10 +9,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
-// The settings come from a file, because arguments are visible to other users.
+// NotifyFileUsage describes --notify. It takes a file, because other users can see arguments.
 const NotifyFileUsage = "YAML `file` with a notify section, which says whom to tell of alarms"
 
-// LoadNotify returns no settings for an empty name.
+// LoadNotify reads the file of --notify. It returns no settings for an empty name.
 func LoadNotify(file string) (notify.Settings, error) {
 	if file == "" {
 		return notify.Settings{}, nil

@@ -60,7 +60,7 @@ func CheckDir(what, path string) error {
 	return CheckWritable(what, path, at)
 }
 
-// CheckWritable looks at dir, which is path or the nearest above it that exists.
+// CheckWritable returns an error unless dir is writable. dir is path or its nearest existing parent.
 func CheckWritable(what, path, dir string) error {
 	var sf unix.Statfs_t
 	if err := unix.Statfs(dir, &sf); err == nil && (sf.Type == procMagic || sf.Type == sysfsMagic) {

@@ -57,7 +57,7 @@ func newUpgradeCmd(env command.Env) *cobra.Command {
 				return err
 			}
 			err = u.run(cmd.Context())
-			if _, coded := errors.AsType[*command.CodedError](err); coded || errors.Is(err, command.ErrNobody) || errors.Is(err, context.Canceled) {
+			if _, coded := errors.AsType[*command.CodedError](err); coded || errors.Is(err, command.ErrUnconfirmed) || errors.Is(err, context.Canceled) {
 				return err
 			}
 			return localnode.WithExitCode(err)

@@ -23,14 +23,15 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 )
 
-// Agent is how a command finds the agent on this host.
+// Agent finds the agent on this host. Config is the value of --config.
 type Agent struct{ Config string }
 
+// Register adds --config to cmd.
 func (f *Agent) Register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.Config, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG, then the agent running on this host)")
 }
 
-// Socket is the admin socket to ask.
+// Socket returns the path of the agent's admin socket.
 func (f *Agent) Socket(env command.Env) (string, error) {
 	if file := cmp.Or(f.Config, env.Getenv("HOLDFAST_CONFIG")); file != "" {
 		c, err := LoadConfig(env, file)
@@ -65,7 +66,7 @@ func nobodyRuns(configured []string) error {
 		"If it uses a custom runtime directory, pass --config FILE or set HOLDFAST_CONFIG", name, file)
 }
 
-// ReadTimeout is a variable so that tests can shorten it.
+// ReadTimeout bounds a GET request. It is a variable so that tests can shorten it.
 var ReadTimeout = admin.DefaultReadTimeout
 
 // Client returns a client of the agent on this host. It prints warnings to standard error.
@@ -151,6 +152,7 @@ func TellPrimary(ctx context.Context, c *config.Node, op api.BackupOp) error {
 	return err
 }
 
+// ArchiveName returns the name of the cluster's current archive. It and BinDir have fallbacks in notlinux.go.
 func ArchiveName(c *config.Node) string { return pgversion.ArchiveName(c) }
 
 func BinDir(ctx context.Context, c *config.Node) (string, error) { return pgversion.BinDir(ctx, c) }

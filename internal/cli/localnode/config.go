@@ -23,6 +23,7 @@ func ConfigFile(env command.Env, file string) string {
 	return file
 }
 
+// LoadConfig reads node.yaml from file, or from $HOLDFAST_CONFIG if file is empty.
 func LoadConfig(env command.Env, file string) (*config.Node, error) {
 	if file == "" {
 		file = env.Getenv("HOLDFAST_CONFIG")

@@ -108,7 +108,7 @@ func confirmCost(ctx context.Context, env command.Env, yes bool, quote string) e
 	case <-ctx.Done():
 		return command.WithCode(command.ExitInterrupted, errors.New("interrupted; nothing was created"))
 	case err := <-answer:
-		if errors.Is(err, command.ErrNobody) {
+		if errors.Is(err, command.ErrUnconfirmed) {
 			return command.WithCode(command.ExitRefused, errors.New("nothing was created: this run costs money; confirm it with --yes"))
 		}
 		return err

@@ -73,7 +73,7 @@ func newClusterRollbackCmd(env command.Env) *cobra.Command {
 
 // rollbackError gives an error its exit code.
 func rollbackError(err error) error {
-	if _, coded := errors.AsType[*command.CodedError](err); coded || err == nil || errors.Is(err, command.ErrNobody) || errors.Is(err, context.Canceled) {
+	if _, coded := errors.AsType[*command.CodedError](err); coded || err == nil || errors.Is(err, command.ErrUnconfirmed) || errors.Is(err, context.Canceled) {
 		return err
 	}
 	switch backup.KindOf(err) {
@@ -223,7 +223,7 @@ func (b rollbackCmd) confirm(ctx context.Context, plan rollbackPlan) error {
 		err = ctx.Err()
 	case err = <-answer:
 	}
-	if _, declined := errors.AsType[*command.CodedError](err); declined && !errors.Is(err, command.ErrNobody) {
+	if _, declined := errors.AsType[*command.CodedError](err); declined && !errors.Is(err, command.ErrUnconfirmed) {
 		_, _ = b.Ask(ctx, api.RollbackRequest{Op: api.RollbackDiscard}) // otherwise they expire
 	} else if err != nil {
 		fmt.Fprintln(env.Stderr, "\nNothing has changed. "+copyStays)
