@@ -30,6 +30,8 @@ type Options struct {
 	AgeIdentityFile string `yaml:"age_identity_file,omitempty"`
 	// AgeIdentity is the content of such a file, and takes its place.
 	AgeIdentity []byte `yaml:"-"`
+	// AsOf, if set, reads a versioned bucket as it was at that time.
+	AsOf time.Time `yaml:"-"`
 }
 
 // Validate checks the options without any I/O.
@@ -67,6 +69,9 @@ type Archive struct {
 // Open returns the archive of the named cluster under o.URL. It sends no request.
 func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	b, err := bucket.Open(ctx, o.Options)
+	if !o.AsOf.IsZero() {
+		b, err = bucket.OpenAsOf(ctx, o.Options, o.AsOf)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -51,9 +51,19 @@ func (a *Archive) requireIdentity(ctx context.Context) (Identity, error) {
 	case versionsErr != nil:
 		return id, fmt.Errorf("%w. If its objects were deleted, a bucket with versions may still have them: see docs/reference/backups.md#buckets-with-versions", err)
 	case deleted:
-		return id, fmt.Errorf("%w at %s: its objects were deleted, but the bucket has old versions of them.\n%s", ErrNoArchive, a.URL(), bucket.UndeleteAdvice(a.Bucket))
+		return id, fmt.Errorf("%w at %s: its objects were deleted, but the bucket has old versions of them.\nTo read those, add %s to `holdfast backup list`, `restore` or `backup copy`",
+			ErrNoArchive, a.URL(), a.asOfFlag(ctx))
 	}
 	return id, err
+}
+
+// asOfFlag names the moment at which the archive was deleted.
+func (a *Archive) asOfFlag(ctx context.Context) string {
+	deleted, _ := bucket.DeletedAt(ctx, a.Bucket, identityKey)
+	if deleted.IsZero() {
+		return "--as-of TIME, with the time of the deletion,"
+	}
+	return "--as-of " + deleted.UTC().Add(time.Second).Format(time.RFC3339)
 }
 
 func (a *Archive) readIdentity(ctx context.Context) (id Identity, stored bool, err error) {

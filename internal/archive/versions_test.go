@@ -3,12 +3,15 @@ package archive_test
 import (
 	"net/http"
 	"os/exec"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
@@ -42,6 +45,39 @@ func TestMessagesAboutOldVersions(t *testing.T) {
 	s.verify(1, found)
 }
 
+func TestEmptiedBucketOnCeph(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	s.use(archive.Options{Options: s3test.StartCeph(t).Options("pg")})
+	p := s.initdb().startShipping(ship.Config{})
+	p.write("a")
+	p.backup(p)
+	p.write("b")
+	p.shipped()
+	p.stopShipping()
+	keys := s.keys("")
+	slices.Reverse(keys) // the newest WAL goes first, so it is gone at the time that the error names
+	check(t, s.store.Bucket.Delete(t.Context(), keys[:len(keys)/2]...))
+	check(t, s.store.Bucket.Delete(t.Context(), keys...))
+
+	unwrapped, err := archive.Open(t.Context(), s.options, "shop")
+	check(t, err)
+	_, err = unwrapped.Load(t.Context(), 0)
+	wantError(t, err, archive.ErrNoArchive)
+	asOf := strings.Fields(regexp.MustCompile(`--as-of \S+Z`).FindString(err.Error()))
+	s.holdfast(0, "Restorable:", append([]string{"backup", "list"}, asOf...)...)
+	s.restores("ab", asOf...)
+	s.restoreFails(1, "no archive found", "--as-of", "1 day ago")
+	equal(t, "keys after reading the past", len(s.keys("")), 0)
+
+	for range 2 {
+		s.holdfast(0, "has a backup and its WAL", append([]string{"backup", "copy", "--to", s.options.URL + "/shop"}, asOf...)...)
+	}
+	s.verify(0, "passed")
+	s.restores("ab")
+	s.holdfast(1, "is the source", "backup", "copy", "--to", s.options.URL+"/shop")
+}
+
 func TestChainOnCeph(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s, ceph := newSite(t), s3test.StartCeph(t)
@@ -72,7 +108,8 @@ func TestChainOnCeph(t *testing.T) {
 	check(t, err)
 	_, err = unwrapped.Load(t.Context(), 0)
 	wantError(t, err, archive.ErrNoArchive)
-	advice := err.Error()
+	s.restores("abcde", "--as-of", before.UTC().Format(time.RFC3339))
+	advice := bucket.UndeleteAdvice(unwrapped.Bucket) // as `holdfast sqlite` prints it
 	_, command, found := strings.Cut(advice, ":\n")
 	if !found {
 		t.Fatalf("no command in: %s", advice)

@@ -75,7 +75,7 @@ func (f *Location) OpenCurrent(ctx context.Context, wanted restore.Options) (*ar
 	}
 	if f.Divergence(a) != nil {
 		fmt.Fprintln(f.Env.Stderr, "Warning: this archive has another history than this host's cluster, and none of its recent commits. See `holdfast status`.")
-	} else {
+	} else if f.Options.AsOf.IsZero() {
 		f.Tell(ctx, a, backup.OpFlush)
 	}
 	return f.Follow(ctx, a, wanted)

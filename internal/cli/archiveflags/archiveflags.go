@@ -42,6 +42,14 @@ func (f *Location) Register(cmd *cobra.Command, env command.Env) {
 	cmd.Flags().BoolVar(&f.Old, "old-archive", false, "use the named archive even if a major upgrade has ended it")
 }
 
+// RegisterAsOf adds --as-of, for a command that only reads the archive.
+func (f *Location) RegisterAsOf(cmd *cobra.Command) {
+	cmd.Flags().Func("as-of", "read a versioned bucket as it was at this `time`, such as before a deletion", func(text string) (err error) {
+		f.Options.AsOf, err = restore.ParseTime(text, time.Now())
+		return err
+	})
+}
+
 // RegisterAccess adds the flags of bucket.Options other than the URL.
 func (f *Location) RegisterAccess(cmd *cobra.Command, prefix string) {
 	flags, o := cmd.Flags(), &f.Options
@@ -98,6 +106,12 @@ func (f *Location) OpenNamed(ctx context.Context) (*archive.Archive, error) {
 		o.URL = (&url.URL{Scheme: "file", Path: dir}).String()
 	}
 	return archive.OpenURL(ctx, o)
+}
+
+// Present returns the same location without --as-of.
+func (f Location) Present() Location {
+	f.Options.AsOf = time.Time{}
+	return f
 }
 
 // Load opens the archive and lists it along a timeline; 0 is the latest.

@@ -70,6 +70,7 @@ func newBackupListCmd(env command.Env) *cobra.Command {
 		},
 	}
 	from.Register(cmd, env)
+	from.RegisterAsOf(cmd)
 	archiveflags.TimelineFlag(cmd, &timeline)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd

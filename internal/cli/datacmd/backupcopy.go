@@ -21,6 +21,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
+// checkCopy lets an archive's past be copied into its own place, which brings deleted objects back.
+func checkCopy(from *archiveflags.Location, dst, src *archive.Archive) error {
+	if undeletes := !from.Options.AsOf.IsZero() && dst.URL() == src.URL(); undeletes {
+		return nil
+	}
+	if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
+		return fmt.Errorf("%w: name another place with --to", err)
+	}
+	return nil
+}
+
 // checkCopyDestination refuses a place that would not outlast the source or a rebuild.
 func checkCopyDestination(dst, src string) error {
 	if strings.HasPrefix(withoutLinks(dst)+"/", withoutLinks(src)+"/") {
@@ -53,19 +64,23 @@ func newBackupCopyCmd(env command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "copy --to URL/CLUSTER",
 		Short:   "Copy an archive to another bucket",
-		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.\nAfter a major upgrade, the copy continues beside the destination, as the archive does.",
+		Long:    "Copy the backups and WAL that the destination lacks. The cluster can keep running.\nRun it again to update the copy. Backups deleted from the source stay in the copy.\nAfter a major upgrade, the copy continues beside the destination, as the archive does.\nWith --as-of, the destination may be the source itself, which brings back what was deleted.",
 		Example: "  holdfast backup copy --from s3://backups/pg/shop --to file:///mnt/offsite/shop",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if to.Options.URL == "" {
 				return errors.New("name the destination with --to URL/CLUSTER")
 			}
 			src, srcErr := from.OpenNamed(cmd.Context())
+			sameAccess := to.Options.Options == bucket.Options{URL: to.Options.URL}
+			if srcErr == nil && sameAccess && strings.TrimRight(to.Options.URL, "/") == src.URL() {
+				to = from.Present()
+			}
 			dst, err := to.OpenNamed(cmd.Context())
 			if err = cmp.Or(srcErr, err); err != nil {
 				return err
 			}
-			if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
-				return fmt.Errorf("%w: name another place with --to", err)
+			if err := checkCopy(&from, dst, src); err != nil {
+				return err
 			}
 			// Once the source has answered, a missing directory would count as an outage.
 			if _, err := dst.ReadIdentity(cmd.Context()); errors.Is(err, bucket.ErrNoBucket) {
@@ -87,6 +102,7 @@ func newBackupCopyCmd(env command.Env) *cobra.Command {
 		},
 	}
 	from.Register(cmd, env)
+	from.RegisterAsOf(cmd)
 	cmd.Flags().StringVar(&to.Options.URL, "to", "", "the destination, as `URL/CLUSTER`")
 	to.RegisterAccess(cmd, "to-")
 	archiveflags.WaitFlag(cmd, &wait)
@@ -102,8 +118,8 @@ func copyArchive(ctx context.Context, f *archiveflags.Location, dst, src *archiv
 	if dst, err = f.Follow(ctx, dst, restore.Options{Wait: wait}); err != nil {
 		return nil, copied, err
 	}
-	if err := checkCopyDestination(dst.URL(), src.URL()); err != nil {
-		return nil, copied, fmt.Errorf("%w: name another place with --to", err)
+	if err := checkCopy(f, dst, src); err != nil {
+		return nil, copied, err
 	}
 	show, done := archiveflags.Progress(f.Env)
 	defer done()

@@ -67,6 +67,7 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 		},
 	}
 	from.Register(cmd, env)
+	from.RegisterAsOf(cmd)
 	recovery.Register(cmd, env)
 	recovery.RegisterTarget(cmd)
 	recovery.RegisterAcceptLoss(cmd)

@@ -154,7 +154,7 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 	}
 	if api, ok := errors.AsType[smithy.APIError](err); ok {
 		switch code := api.ErrorCode(); {
-		case code == "NoSuchKey":
+		case code == "NoSuchKey", code == "NoSuchVersion":
 			err = ErrNotFound
 		case code == "NoSuchBucket":
 			return fmt.Errorf("%s: %w: check its name and the endpoint, or create it%s", b.URL(), ErrNoBucket, newBucketHint)

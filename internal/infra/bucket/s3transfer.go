@@ -120,27 +120,33 @@ func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []
 }
 
 func (b *s3Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	return b.getVersion(ctx, key, nil)
+}
+
+// getVersion reads the current version if id is nil.
+func (b *s3Bucket) getVersion(ctx context.Context, key string, id *string) (io.ReadCloser, error) {
 	if err := checkKeys(key); err != nil {
 		return nil, err
 	}
 	out, err := send(ctx, b, "read", key, func() (*s3.GetObjectOutput, error) {
-		return b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key})
+		return b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: &key, VersionId: id})
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &download{ctx: ctx, from: b, key: key, etag: out.ETag, body: out.Body}, nil
+	return &download{ctx: ctx, from: b, key: key, version: id, etag: out.ETag, body: out.Body}, nil
 }
 
 // download is an object's body. It resumes after a broken connection.
 type download struct {
-	ctx    context.Context
-	from   *s3Bucket
-	key    string
-	etag   *string
-	body   io.ReadCloser
-	offset int64
-	broken error // why body ended early
+	ctx     context.Context
+	from    *s3Bucket
+	key     string
+	version *string
+	etag    *string
+	body    io.ReadCloser
+	offset  int64
+	broken  error // why body ended early
 }
 
 var errCutShort = errors.New("the download was cut short")
@@ -179,7 +185,7 @@ func (d *download) read(p []byte) (n int, err error) {
 func (d *download) resume() error {
 	_ = d.body.Close()
 	out, err := d.from.client.GetObject(d.ctx, &s3.GetObjectInput{
-		Bucket: &d.from.name, Key: &d.key, Range: aws.String(fmt.Sprintf("bytes=%d-", d.offset)),
+		Bucket: &d.from.name, Key: &d.key, VersionId: d.version, Range: aws.String(fmt.Sprintf("bytes=%d-", d.offset)),
 	})
 	if err != nil {
 		return err

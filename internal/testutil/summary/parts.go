@@ -71,7 +71,7 @@ var parts = map[string]part{
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
 		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
 		{"Barman", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive")},
-		{"real object stores", append(in("infra/bucket", "Garage Ceph"), in("archive", "VersionedBucket")...)},
+		{"real object stores", append(in("infra/bucket", "Garage Ceph AsOfOnCeph"), in("archive", "VersionedBucket EmptiedBucketOnCeph")...)},
 		{"rewind and repair", in("node/instance/rebuild", "RepairCases RewindAfterCheckpoints")},
 	}},
 
