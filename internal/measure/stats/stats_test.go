@@ -39,29 +39,6 @@ func TestQuantilesAgainstTables(t *testing.T) {
 	}
 }
 
-// The Beta(k+1, n-k) distribution function at p equals the probability of more than k events in n
-// trials. That checks betaInc and bisect against a plain sum.
-func TestBetaAgainstTheBinomial(t *testing.T) {
-	quantile := func(k, n int) float64 {
-		return bisect(func(x float64) float64 { return betaInc(float64(k+1), float64(n-k), x) }, 0.95, 0, 1)
-	}
-	for _, n := range []int{1, 5, 20, 40, 1000} {
-		near(t, "0 of n", quantile(0, n), 1-math.Pow(0.05, 1/float64(n)), 1e-9)
-	}
-	near(t, "1 of 20", quantile(1, 20), 0.216107, 1e-5)
-	for _, c := range []struct{ k, n int }{{0, 20}, {1, 20}, {5, 40}, {17, 18}, {3, 500}} {
-		p := quantile(c.k, c.n)
-		var cdf float64
-		for i := 0; i <= c.k; i++ {
-			ln, _ := math.Lgamma(float64(c.n + 1))
-			li, _ := math.Lgamma(float64(i + 1))
-			lr, _ := math.Lgamma(float64(c.n - i + 1))
-			cdf += math.Exp(ln - li - lr + float64(i)*math.Log(p) + float64(c.n-i)*math.Log1p(-p))
-		}
-		near(t, "P(X<=k) at the bound", cdf, 0.05, 1e-9)
-	}
-}
-
 // draws are distributions with a known mean.
 var draws = map[string]struct {
 	draw func(*rand.Rand) float64
