@@ -7,6 +7,9 @@ import (
 	"unicode/utf8"
 
 	"charm.land/lipgloss/v2"
+	"github.com/charmbracelet/x/ansi"
+
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // glue keeps a figure and its unit together.
@@ -21,47 +24,15 @@ func wrap(s string, width int) []string { return wrapAt(s, max(width, 10)) }
 
 func wrapAt(s string, width int) []string {
 	s = glued(strings.Join(strings.Fields(plain(s)), " "))
-	var lines []string
-	line := ""
-	for _, word := range strings.Split(s, " ") {
-		for lipgloss.Width(word) > width { // a word that fits no line
-			head := cutAt(word, width)
-			if line != "" {
-				lines, line = append(lines, line), ""
-			}
-			lines = append(lines, head)
-			word = word[len(head):]
-		}
-		switch {
-		case line == "":
-			line = word
-		case lipgloss.Width(line)+1+lipgloss.Width(word) <= width:
-			line += " " + word
-		default:
-			lines, line = append(lines, line), word
-		}
+	var words []string
+	for word := range strings.SplitSeq(s, " ") {
+		words = append(words, strings.Split(ansi.Hardwrap(word, width, true), "\n")...)
 	}
-	if line != "" || len(lines) == 0 {
-		lines = append(lines, line)
-	}
+	lines := termtext.Fill(words, width, "")
 	for i := range lines {
 		lines[i] = strings.ReplaceAll(lines[i], nbsp, " ")
 	}
 	return lines
-}
-
-// cutAt returns the longest beginning of the word that is at most width columns wide.
-func cutAt(word string, width int) string {
-	end, used := 0, 0
-	for i, r := range word {
-		w := lipgloss.Width(string(r))
-		if used+w > width && i > 0 {
-			break
-		}
-		used += w
-		end = i + len(string(r))
-	}
-	return word[:end]
 }
 
 // plain removes control characters, because a run's text is untrusted.

@@ -54,3 +54,18 @@ func Tail(s string, width int) string {
 	}
 	return s
 }
+
+// Fill joins words into lines of at most width columns. Later lines start with indent. Unlike
+// ansi.Wrap, it never breaks at a hyphen, which would split a flag or a name.
+func Fill(words []string, width int, indent string) (lines []string) {
+	for _, word := range words {
+		if last := len(lines) - 1; last < 0 {
+			lines = append(lines, word)
+		} else if ansi.StringWidth(lines[last])+1+ansi.StringWidth(word) > width {
+			lines = append(lines, indent+word)
+		} else {
+			lines[last] += " " + word
+		}
+	}
+	return lines
+}

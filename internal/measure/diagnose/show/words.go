@@ -20,16 +20,9 @@ const width = termtext.Width
 func wrap(s, indent string) string { return wrapTo(termtext.Clean(s), indent, width) }
 
 func wrapTo(s, indent string, width int) string {
-	var lines []string
-	line := indent
-	for i, word := range strings.SplitAfter(s, " ") {
-		if i > 0 && utf8.RuneCountInString(line)+utf8.RuneCountInString(strings.TrimRight(word, " ")) > width {
-			lines = append(lines, strings.TrimRight(line, " "))
-			line = indent + "  "
-		}
-		line += word
-	}
-	return strings.Join(append(lines, strings.TrimRight(line, " ")), "\n")
+	words := strings.Split(strings.TrimRight(s, " "), " ")
+	words[0] = indent + words[0]
+	return strings.Join(termtext.Fill(words, width, indent+"  "), "\n")
 }
 
 func short(s string, n int) string {
