@@ -12,6 +12,9 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // ServerCertificate is a certificate that the user supplies for Postgres.
@@ -69,7 +72,11 @@ func readPEM(path string, secret bool) ([]byte, error) {
 		return nil, fmt.Errorf("%s is accessible to every user (mode %04o): chmod 0600 it", path, fi.Mode().Perm())
 	}
 	text, err := os.ReadFile(path)
-	return bytes.TrimPrefix(text, []byte("\ufeff")), err
+	if err != nil {
+		return nil, err
+	}
+	text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+	return text, err
 }
 
 func readCertificates(path string) ([]*x509.Certificate, error) {
