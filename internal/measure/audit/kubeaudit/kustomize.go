@@ -57,7 +57,8 @@ func kustomizationIn(dir string) string {
 }
 
 // build renders one entry point from local files. It runs no program and
-// fetches nothing; an object that would need either gets a doubt.
+// fetches nothing; an object that would need either gets a doubt. Kustomize's own
+// library would clone remote bases, and refuses a repository with one missing file.
 type build struct {
 	*repository
 	used    map[string]bool // every file that was read
