@@ -6,11 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/prometheus/procfs"
 
 	"github.com/holdfast-db/holdfast/internal/measure"
 )
@@ -22,7 +25,8 @@ const userHz = 100
 // machine reads what this machine says about a server whose processes are on
 // it. Everything is read from files that any user may read, where it is there.
 type machine struct {
-	proc, sys   string // "/proc", "/sys"; others in tests
+	proc, sys   string    // "/proc", "/sys"; others in tests
+	fs          procfs.FS // at proc
 	postmaster  int
 	backend     int // ours; 0 through a pooler
 	data, wal   DeviceFacts
@@ -34,22 +38,28 @@ type machine struct {
 	memoryLimit *float64
 }
 
+func newMachine(root string) *machine {
+	m := &machine{proc: filepath.Join(root, "proc"), sys: filepath.Join(root, "sys")}
+	m.fs, _ = procfs.NewFS(m.proc) // without /proc, every read fails
+	return m
+}
+
 // findMachine is nil when the server's processes are not to be seen here: it
 // is elsewhere, or in a container with process ids of its own.
 func findMachine(addr net.Addr, id identity) *machine {
 	if !local(addr) {
 		return nil
 	}
-	m := &machine{proc: "/proc", sys: "/sys"}
+	m := newMachine("/")
 	stat, ok := m.stat(id.pid)
-	if !ok || !strings.HasPrefix(stat.name, "postgres") && !strings.HasPrefix(stat.name, "postmaster") {
+	if !ok || !strings.HasPrefix(stat.Comm, "postgres") && !strings.HasPrefix(stat.Comm, "postmaster") {
 		return nil
 	}
-	parent, ok := m.stat(stat.parent)
-	if !ok || !strings.HasPrefix(parent.name, "postgres") && !strings.HasPrefix(parent.name, "postmaster") {
+	parent, ok := m.stat(stat.PPID)
+	if !ok || !strings.HasPrefix(parent.Comm, "postgres") && !strings.HasPrefix(parent.Comm, "postmaster") {
 		return nil
 	}
-	m.postmaster = stat.parent
+	m.postmaster = stat.PPID
 	if !id.pooler {
 		m.backend = id.pid
 	}
@@ -79,34 +89,12 @@ func local(addr net.Addr) bool {
 	return false
 }
 
-type procStat struct {
-	name                       string
-	parent                     int
-	self, children             float64 // processor seconds
-	selfKernel, childrenKernel float64 // of these, in the kernel
-}
-
-// stat reads /proc/PID/stat (proc(5)); the name may hold anything.
-func (m *machine) stat(pid int) (s procStat, ok bool) {
-	data, err := os.ReadFile(filepath.Join(m.proc, strconv.Itoa(pid), "stat"))
-	if err != nil {
-		return s, false
+func (m *machine) stat(pid int) (s procfs.ProcStat, ok bool) {
+	p, err := m.fs.Proc(pid)
+	if err == nil {
+		s, err = p.Stat()
 	}
-	text := string(data)
-	open, end := strings.IndexByte(text, '('), strings.LastIndexByte(text, ')')
-	if open < 0 || end < open {
-		return s, false
-	}
-	s.name = text[open+1 : end]
-	f := strings.Fields(text[end+1:])
-	if len(f) < 15 {
-		return s, false
-	}
-	s.parent, _ = strconv.Atoi(f[1])
-	num := func(i int) float64 { v, _ := strconv.ParseFloat(f[i], 64); return v / userHz }
-	s.self, s.children = num(11)+num(12), num(13)+num(14)
-	s.selfKernel, s.childrenKernel = num(12), num(14)
-	return s, true
+	return s, err == nil
 }
 
 func (m *machine) findDevices(directory string) {
@@ -184,28 +172,24 @@ func parseDevice(text string, at time.Duration) *DeviceCounters {
 
 // findCgroup looks up the limits of the server's control group.
 func (m *machine) findCgroup() {
-	data, err := os.ReadFile(filepath.Join(m.proc, strconv.Itoa(m.postmaster), "cgroup"))
+	p, err := m.fs.Proc(m.postmaster)
 	if err != nil {
 		return
 	}
-	for line := range strings.Lines(string(data)) {
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(f) != 3 {
-			continue
-		}
-		path := f[2]
+	groups, _ := p.Cgroups() // the limits stay unknown
+	for _, g := range groups {
 		switch {
-		case f[1] == "":
-			m.cgroup2(path)
-		case f[1] == "cpu" || strings.HasPrefix(f[1], "cpu,"):
-			dir := m.cgroupDir("cpu", path)
+		case len(g.Controllers) == 0:
+			m.cgroup2(g.Path)
+		case slices.Contains(g.Controllers, "cpu"):
+			dir := m.cgroupDir("cpu", g.Path)
 			m.cpuStat = filepath.Join(dir, "cpu.stat")
 			if quota, period := readNum(dir, "cpu.cfs_quota_us"), readNum(dir, "cpu.cfs_period_us"); quota > 0 && period > 0 {
 				limit := quota / period
 				m.cpuLimit = &limit
 			}
-		case f[1] == "memory":
-			if v := readNum(m.cgroupDir("memory", path), "memory.limit_in_bytes"); v > 0 && v < 1<<60 {
+		case slices.Contains(g.Controllers, "memory"):
+			if v := readNum(m.cgroupDir("memory", g.Path), "memory.limit_in_bytes"); v > 0 && v < 1<<60 {
 				m.memoryLimit = &v
 			}
 		}
@@ -255,12 +239,12 @@ func readNum(dir, file string) float64 {
 // counters reads everything that is a sum since boot.
 func (m *machine) counters(at time.Duration) HostCounters {
 	c := HostCounters{At: at, Data: deviceCounters(m.dataStat, at), WAL: deviceCounters(m.walStat, at)}
-	if data, err := os.ReadFile(filepath.Join(m.proc, "stat")); err == nil {
-		parseCPU(string(data), &c)
+	if stat, err := m.fs.Stat(); err == nil {
+		c.setCPU(stat)
 	}
 	for name, to := range map[string]**float64{"cpu": &c.PSICPU, "io": &c.PSIIO, "memory": &c.PSIMemory} {
-		if data, err := os.ReadFile(filepath.Join(m.proc, "pressure", name)); err == nil {
-			*to = parsePSI(string(data))
+		if psi, err := m.fs.PSIStatsForResource(name); err == nil && psi.Some != nil {
+			*to = ptr(float64(psi.Some.Total) / 1e6)
 		}
 	}
 	if data, err := os.ReadFile(m.cpuStat); m.cpuStat != "" && err == nil {
@@ -271,44 +255,12 @@ func (m *machine) counters(at time.Duration) HostCounters {
 	return c
 }
 
-func parseCPU(text string, c *HostCounters) {
-	line, _, _ := strings.Cut(text, "\n")
-	f := strings.Fields(line)
-	if len(f) < 9 || f[0] != "cpu" {
-		return
-	}
-	v := make([]float64, 8) // user nice system idle iowait irq softirq steal
-	all := 0.0
-	for i := range v {
-		v[i], _ = strconv.ParseFloat(f[i+1], 64)
-		v[i] /= userHz
-		all += v[i]
-	}
-	busy := all - v[3] - v[4] - v[7]
-	c.Busy, c.IOWait, c.Steal, c.All = &busy, &v[4], &v[7], &all
-	c.Kernel = ptr(v[2] + v[5] + v[6])
-	if _, rest, ok := strings.Cut(text, "\nctxt "); ok {
-		var n float64
-		if _, err := fmt.Sscan(rest, &n); err == nil {
-			c.Switches = &n
-		}
-	}
-}
-
-// parsePSI is the "some" total of a pressure file, in seconds.
-func parsePSI(text string) *float64 {
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(line, "some ") {
-			continue
-		}
-		if _, total, ok := strings.Cut(line, "total="); ok {
-			if v, err := strconv.ParseFloat(strings.TrimSpace(total), 64); err == nil {
-				v /= 1e6
-				return &v
-			}
-		}
-	}
-	return nil
+func (c *HostCounters) setCPU(stat procfs.Stat) {
+	cpu := stat.CPUTotal
+	kernel := cpu.System + cpu.IRQ + cpu.SoftIRQ
+	busy := cpu.User + cpu.Nice + kernel
+	c.Busy, c.Kernel, c.IOWait, c.Steal = &busy, &kernel, &cpu.Iowait, &cpu.Steal
+	c.All, c.Switches = ptr(busy+cpu.Idle+cpu.Iowait+cpu.Steal), ptr(float64(stat.ContextSwitches))
 }
 
 // parseThrottled is the time that a group's processes were held back, in
@@ -329,31 +281,26 @@ func parseThrottled(text string) *float64 {
 // has buried, which the kernel adds to the postmaster's own account.
 // It also records the run queue counters of the living children in queues.
 func (m *machine) serverCPU(queues map[int]RunQueue) (seconds, inKernel *float64) {
-	top, ok := m.stat(m.postmaster)
-	if !ok {
+	if _, ok := m.stat(m.postmaster); !ok {
 		return nil, nil
 	}
-	total, kernel := top.self+top.children, top.selfKernel+top.childrenKernel
-	dirs, err := os.ReadDir(m.proc)
+	all, err := m.fs.AllProcs()
 	if err != nil {
 		return nil, nil
 	}
-	for _, d := range dirs {
-		pid, err := strconv.Atoi(d.Name())
-		if err != nil {
+	var user, kernel float64
+	for _, p := range all {
+		s, err := p.Stat()
+		if err != nil || s.PID != m.postmaster && s.PPID != m.postmaster {
 			continue
 		}
-		if s, ok := m.stat(pid); ok && s.parent == m.postmaster {
-			total += s.self + s.children
-			kernel += s.selfKernel + s.childrenKernel
-			var q RunQueue
-			data, _ := os.ReadFile(filepath.Join(m.proc, d.Name(), "schedstat"))
-			if _, err := fmt.Sscan(string(data), new(int64), &q.WaitNs, &q.Runs); err == nil {
-				queues[pid] = q
-			}
+		user += float64(s.UTime) + float64(s.CUTime)
+		kernel += float64(s.STime) + float64(s.CSTime)
+		if q, err := p.Schedstat(); err == nil && s.PID != m.postmaster {
+			queues[p.PID] = RunQueue{WaitNs: int64(q.WaitingNanoseconds), Runs: int64(q.RunTimeslices)}
 		}
 	}
-	return &total, &kernel
+	return ptr((user + kernel) / userHz), ptr(kernel / userHz)
 }
 
 // evidence is what does not change while sampling.
@@ -371,12 +318,11 @@ func (m *machine) ownCPU() (d time.Duration, ok bool) {
 	if m == nil || m.backend == 0 {
 		return 0, false
 	}
-	data, err := os.ReadFile(filepath.Join(m.proc, strconv.Itoa(m.backend), "schedstat"))
+	p, err := m.fs.Proc(m.backend)
 	if err != nil {
 		return 0, false
 	}
-	first, _, _ := strings.Cut(string(data), " ")
-	ns, err := strconv.ParseInt(first, 10, 64)
+	backend, err := p.Schedstat()
 	if err != nil {
 		return 0, false
 	}
@@ -384,5 +330,5 @@ func (m *machine) ownCPU() (d time.Duration, ok bool) {
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &ru); err != nil {
 		return 0, false
 	}
-	return time.Duration(ns) + time.Duration(ru.Utime.Nano()) + time.Duration(ru.Stime.Nano()), true
+	return time.Duration(backend.RunningNanoseconds) + time.Duration(ru.Utime.Nano()) + time.Duration(ru.Stime.Nano()), true
 }

@@ -1,10 +1,12 @@
 package diagnose
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,20 +27,22 @@ func TestParseDevice(t *testing.T) {
 }
 
 func TestParseMachine(t *testing.T) {
-	var c HostCounters
-	parseCPU("cpu  100 0 50 1000 200 5 5 40 0 0\ncpu0 1 2\n", &c)
+	dir := t.TempDir()
+	write2(t, filepath.Join(dir, "proc/stat"), "cpu  100 0 50 1000 200 5 5 40 0 0\ncpu0 1 2\n", 0o644)
+	write2(t, filepath.Join(dir, "proc/pressure/io"), "some avg10=0.00 avg60=0.00 avg300=0.00 total=2500000\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=1\n", 0o644)
+	c := newMachine(dir).counters(0)
 	if round(deref(c.Busy), 6) != 1.6 || deref(c.IOWait) != 2 || deref(c.Steal) != 0.4 || round(deref(c.All), 6) != 14 {
 		t.Errorf("%v %v %v %v", deref(c.Busy), deref(c.IOWait), deref(c.Steal), deref(c.All))
 	}
-	if v := parsePSI("some avg10=0.00 avg60=0.00 avg300=0.00 total=2500000\nfull avg10=0.00 total=1\n"); deref(v) != 2.5 {
-		t.Errorf("%v", deref(v))
+	if deref(c.PSIIO) != 2.5 {
+		t.Errorf("%v", deref(c.PSIIO))
 	}
 	for text, want := range map[string]float64{"nr_periods 5\nnr_throttled 2\nthrottled_usec 1500000\n": 1.5, "nr_periods 5\nthrottled_time 2000000000\n": 2} {
 		if v := parseThrottled(text); deref(v) != want {
 			t.Errorf("%q: %v", text, deref(v))
 		}
 	}
-	if parsePSI("") != nil || parseThrottled("usage_usec 1\n") != nil {
+	if c.PSICPU != nil || parseThrottled("usage_usec 1\n") != nil {
 		t.Error("what is not there is absent")
 	}
 }
@@ -51,7 +55,8 @@ func TestCgroups(t *testing.T) {
 	file("sys/fs/cgroup/pg.slice/cpu.stat", "usage_usec 9\nnr_throttled 3\nthrottled_usec 4000000\n")
 	file("sys/fs/cgroup/pg.slice/cpu.max", "150000 100000\n")
 	file("sys/fs/cgroup/pg.slice/memory.max", "1073741824\n")
-	m := &machine{proc: filepath.Join(dir, "proc"), sys: filepath.Join(dir, "sys"), postmaster: 7}
+	m := newMachine(dir)
+	m.postmaster = 7
 	m.findCgroup()
 	if deref(m.cpuLimit) != 1.5 || deref(m.memoryLimit) != 1<<30 || deref(m.counters(0).Throttled) != 4 {
 		t.Errorf("version 2: %v %v", deref(m.cpuLimit), deref(m.memoryLimit))
@@ -61,22 +66,30 @@ func TestCgroups(t *testing.T) {
 	file("sys/fs/cgroup/cpu/box/cpu.cfs_quota_us", "50000\n")
 	file("sys/fs/cgroup/cpu/box/cpu.cfs_period_us", "100000\n")
 	file("sys/fs/cgroup/memory/box/memory.limit_in_bytes", "9223372036854771712\n")
-	m = &machine{proc: filepath.Join(dir, "proc"), sys: filepath.Join(dir, "sys"), postmaster: 8}
+	m = newMachine(dir)
+	m.postmaster = 8
 	m.findCgroup()
 	if deref(m.cpuLimit) != 0.5 || m.memoryLimit != nil || deref(m.counters(0).Throttled) != 3 {
 		t.Errorf("version 1: %v %v", deref(m.cpuLimit), m.memoryLimit)
 	}
 }
 
-func TestStat(t *testing.T) {
+func TestServerCPU(t *testing.T) {
 	dir := t.TempDir()
-	write2(t, filepath.Join(dir, "42/stat"), "42 (post) (gres) S 7 1 1 0 -1 4194560 100 0 0 0 150 50 1000 500 20 0 1 0 100 0 0\n", 0o644)
-	s, ok := (&machine{proc: dir}).stat(42)
-	if !ok || s.name != "post) (gres" || s.parent != 7 || s.self != 2 || s.children != 15 || s.selfKernel != 0.5 || s.childrenKernel != 5 {
-		t.Errorf("%v %+v", ok, s)
+	for pid, parent := range map[int]int{7: 1, 42: 7, 43: 1} {
+		stat := fmt.Sprintf("%d (post) (gres) S %d 1 1 0 -1 4194560 100 0 0 0 150 50 1000 500 20 0 1 0 100", pid, parent) + strings.Repeat(" 0", 30)
+		write2(t, filepath.Join(dir, "proc", strconv.Itoa(pid), "stat"), stat+"\n", 0o644)
+		write2(t, filepath.Join(dir, "proc", strconv.Itoa(pid), "schedstat"), "1 2 3\n", 0o644)
 	}
-	if _, ok := (&machine{proc: dir}).stat(43); ok {
-		t.Error("nobody is there")
+	m := newMachine(dir)
+	m.postmaster = 7
+	c := m.counters(0)
+	if deref(c.Server) != 34 || deref(c.ServerKernel) != 11 || len(c.RunQueue) != 1 || c.RunQueue[42] != (RunQueue{WaitNs: 2, Runs: 3}) {
+		t.Errorf("%v s, %v s in the kernel, run queues %v", deref(c.Server), deref(c.ServerKernel), c.RunQueue)
+	}
+	m.postmaster = 8
+	if m.counters(0).Server != nil {
+		t.Error("a server that has ended has CPU time")
 	}
 }
 

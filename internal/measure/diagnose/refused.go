@@ -77,7 +77,7 @@ func login(ctx context.Context, cfg *pgx.ConnConfig, opts Options, ev *Evidence)
 		}
 		refusal := connectError(cfg, err)
 		if limited {
-			refusal.text += "." + describeProcesses(processTitles(&machine{proc: "/proc"}, cfg))
+			refusal.text += "." + describeProcesses(processTitles(newMachine("/"), cfg))
 		}
 		return nil, refusal
 	}
@@ -86,12 +86,11 @@ func login(ctx context.Context, cfg *pgx.ConnConfig, opts Options, ev *Evidence)
 // processTitles returns the titles of the server's processes by pid, if it runs on this host.
 // Only root and the Postgres OS user can tell which server listens where.
 func processTitles(m *machine, cfg *pgx.ConnConfig) map[int]string {
-	dirs, _ := os.ReadDir(m.proc)
+	all, _ := m.fs.AllProcs()
 	children := map[int][]int{}
-	for _, d := range dirs {
-		pid, _ := strconv.Atoi(d.Name())
-		if s, ok := m.stat(pid); ok && (s.name == "postgres" || s.name == "postmaster") {
-			children[s.parent] = append(children[s.parent], pid)
+	for _, p := range all {
+		if s, err := p.Stat(); err == nil && (s.Comm == "postgres" || s.Comm == "postmaster") {
+			children[s.PPID] = append(children[s.PPID], p.PID)
 		}
 	}
 	postmasters := slices.DeleteFunc(slices.Collect(maps.Keys(children)), func(pid int) bool { return !m.listens(pid, cfg) })

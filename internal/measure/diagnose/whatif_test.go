@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"pgregory.net/rapid"
 )
 
@@ -166,8 +167,8 @@ func TestPredictOrder(t *testing.T) {
 func TestWakeupAndKernelTime(t *testing.T) {
 	s := newScene(500, 4000, always(client(8, "active", "IO", "DataFileRead"))).onHost(2)
 	h := s.e.Host
-	parseCPU("cpu  0 0 0 0 0 0 0 0\nctxt 1000\n", &h.Begin)
-	parseCPU("cpu  900 0 500 2000 0 40 60 500\ncpu0 1 2\nctxt 101000\nbtime 1\n", &h.End)
+	h.Begin.setCPU(procfs.Stat{ContextSwitches: 1000})
+	h.End.setCPU(procfs.Stat{CPUTotal: procfs.CPUStat{User: 9, System: 5, Idle: 20, IRQ: 0.4, SoftIRQ: 0.6, Steal: 5}, ContextSwitches: 101000})
 	h.Begin.ServerKernel, h.End.ServerKernel = ptr(1), ptr(3)
 	h.End.RunQueue = map[int]RunQueue{1: {WaitNs: 2e7, Runs: 1000}}
 	h.Begin.Data, h.End.Data = &DeviceCounters{}, &DeviceCounters{At: 20 * time.Second, Reads: 20000}

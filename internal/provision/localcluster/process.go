@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // PostmasterPID returns the pid of the Postgres on a data directory, or 0. The pid
@@ -67,15 +69,10 @@ func signal(pid int, s syscall.Signal) error {
 
 // children scans /proc, because each Postgres backend has its own process group.
 func children(parent int) (pids []int) {
-	entries, _ := os.ReadDir("/proc")
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		stat, _ := os.ReadFile(filepath.Join("/proc", e.Name(), "stat")) // pid (name) state ppid …
-		if f := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(f) > 1 && string(f[1]) == strconv.Itoa(parent) {
-			pids = append(pids, pid)
+	all, _ := procfs.AllProcs()
+	for _, p := range all {
+		if stat, err := p.Stat(); err == nil && stat.PPID == parent {
+			pids = append(pids, p.PID)
 		}
 	}
 	return pids

@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // Opener is another process's open file.
@@ -35,13 +38,12 @@ func WriteOpeners(path string) (all []Opener) {
 
 // startTime is in clock ticks since the boot, and empty if the process has ended.
 func startTime(pid int) string {
-	const afterName = 19 // the index of the field
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	if len(fields) <= afterName {
-		return ""
+	if p, err := procfs.NewProc(pid); err == nil {
+		if stat, err := p.Stat(); err == nil {
+			return strconv.FormatUint(stat.Starttime, 10)
+		}
 	}
-	return fields[afterName]
+	return ""
 }
 
 // IsOpen reports whether the process still has the file open for writing.

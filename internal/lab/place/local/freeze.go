@@ -15,6 +15,8 @@ import (
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -326,24 +328,16 @@ func (f *signalFreezer) each(do func(pid int, state byte)) error {
 	if err != nil {
 		return err
 	}
-	entries, err := os.ReadDir("/proc")
+	all, err := procfs.AllProcs()
 	if err != nil {
 		return err
 	}
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
+	for _, p := range all {
+		if ns, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", p.PID)); err != nil || ns != own {
 			continue
 		}
-		if ns, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", pid)); err != nil || ns != own {
-			continue
-		}
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			continue
-		}
-		if i := strings.LastIndex(string(stat), ") "); i >= 0 && len(stat) > i+2 {
-			do(pid, stat[i+2])
+		if stat, err := p.Stat(); err == nil {
+			do(p.PID, stat.State[0])
 		}
 	}
 	return nil

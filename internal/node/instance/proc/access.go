@@ -6,8 +6,10 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -51,24 +53,42 @@ func asOwner(fn func()) {
 	fn()
 }
 
-// entry reads /proc/PID/name, as the supervised user if necessary.
-func entry[T any](read func(string) (T, error), pid int, name string) (T, error) {
-	path := "/proc/" + strconv.Itoa(pid) + "/" + name
-	value, err := read(path)
+// inspect reads from /proc, as the supervised user if necessary.
+func inspect[T any](read func() (T, error)) (T, error) {
+	value, err := read()
 	if err != nil {
-		asOwner(func() { value, err = read(path) })
+		asOwner(func() { value, err = read() })
 	}
 	return value, err
+}
+
+// entry reads /proc/PID/name.
+func entry[T any](read func(string) (T, error), pid int, name string) (T, error) {
+	return inspect(func() (T, error) { return read("/proc/" + strconv.Itoa(pid) + "/" + name) })
+}
+
+var procFS = sync.OnceValue(func() procfs.FS {
+	fs, _ := procfs.NewDefaultFS() // without /proc, every read fails
+	return fs
+})
+
+// parsed reads a file of /proc/PID with one of procfs's parsers.
+func parsed[T any](pid int, parse func(procfs.Proc) (T, error)) (T, error) {
+	return inspect(func() (value T, err error) {
+		p, err := procFS().Proc(pid)
+		if err != nil {
+			return value, err
+		}
+		return parse(p)
+	})
 }
 
 // PIDs lists the visible processes.
 func PIDs() (pids []int) {
 	list := func() {
-		entries, _ := os.ReadDir("/proc")
-		for _, e := range entries {
-			if pid, err := strconv.Atoi(e.Name()); err == nil {
-				pids = append(pids, pid)
-			}
+		all, _ := procFS().AllProcs()
+		for _, p := range all {
+			pids = append(pids, p.PID)
 		}
 	}
 	list()
@@ -79,7 +99,7 @@ func PIDs() (pids []int) {
 
 // Hidden reports whether a process exists that /proc does not show.
 func Hidden(pid int) bool {
-	_, err := entry(os.ReadFile, pid, "stat")
+	_, err := parsed(pid, procfs.Proc.Stat)
 	return err != nil && pid > 0 && !errors.Is(unix.Kill(pid, 0), unix.ESRCH)
 }
 

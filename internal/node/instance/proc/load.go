@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
+
+	"github.com/prometheus/procfs"
 )
 
 // Activity is what the scheduler knows of a process.
@@ -20,19 +20,8 @@ type Activity struct {
 
 // ActivityOf returns the zero value for a process that has ended.
 func ActivityOf(pid int) Activity {
-	data, _ := entry(os.ReadFile, pid, "stat")
-	return parseActivity(string(data))
-}
-
-func parseActivity(stat string) Activity {
-	const state, minorFaults, majorFaults = 0, 7, 9
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= majorFaults {
-		return Activity{}
-	}
-	minor, _ := strconv.ParseUint(fields[minorFaults], 10, 64)
-	major, _ := strconv.ParseUint(fields[majorFaults], 10, 64)
-	return Activity{Runnable: fields[state] == "R", Blocked: fields[state] == "D", Asleep: fields[state] == "S", Faults: minor + major}
+	s, _ := parsed(pid, procfs.Proc.Stat)
+	return Activity{Runnable: s.State == "R", Blocked: s.State == "D", Asleep: s.State == "S", Faults: uint64(s.MinFlt + s.MajFlt)}
 }
 
 // Waiting returns the runnable processes of a server, and counts those that are blocked.
@@ -84,13 +73,11 @@ func BytesMovedBelow(ancestor int) (total int64) {
 		}
 	}
 	for queue := children[ancestor]; len(queue) > 0; queue = append(queue[1:], children[queue[0]]...) {
-		var read, written int64
-		counters, err := entry(os.ReadFile, queue[0], "io")
+		counters, err := parsed(queue[0], procfs.Proc.IO)
 		if err != nil { // this kernel does not count bytes, but a process that works touches new pages
-			read = int64(ActivityOf(queue[0]).Faults) * int64(os.Getpagesize())
+			counters.RChar = ActivityOf(queue[0]).Faults * uint64(os.Getpagesize())
 		}
-		_, _ = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
-		total += read + written
+		total += int64(counters.RChar + counters.WChar)
 	}
 	return total
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // Process identifies a process and holds its title.
@@ -39,29 +41,11 @@ func Read(pid int) (Process, bool) {
 
 // ReadStat is Read that also returns the command name.
 func ReadStat(pid int) (p Process, name string, ok bool) {
-	data, err := entry(os.ReadFile, pid, "stat")
-	if err != nil {
+	stat, err := parsed(pid, procfs.Proc.Stat)
+	if err != nil || stat.State == "Z" || stat.State == "X" {
 		return Process{}, "", false
 	}
-	return parseStat(pid, string(data))
-}
-
-// parseStat reads "pid (name) state ppid …"; the name may hold anything.
-func parseStat(pid int, stat string) (p Process, name string, ok bool) {
-	open, last := strings.IndexByte(stat, '('), strings.LastIndexByte(stat, ')')
-	if open < 0 || last < open {
-		return Process{}, "", false
-	}
-	f := strings.Fields(stat[last+1:])
-	const state, ppid, start = 0, 1, 19
-	if len(f) <= start || f[state] == "Z" || f[state] == "X" {
-		return Process{}, "", false
-	}
-	p.PID = pid
-	parent, err1 := strconv.Atoi(f[ppid])
-	began, err2 := strconv.ParseUint(f[start], 10, 64)
-	p.PPID, p.Start = parent, began
-	return p, stat[open+1 : last], err1 == nil && err2 == nil
+	return Process{PID: pid, PPID: stat.PPID, Start: stat.Starttime}, stat.Comm, true
 }
 
 // InDataDir returns the Postgres processes whose working directory is dir.

@@ -10,10 +10,20 @@ import (
 	"time"
 )
 
-func TestParseStatRejectsBadInput(t *testing.T) {
-	for _, bad := range []string{"", "1 (x", "1 (postgres) Z 1 2", "1 (a b) c) S"} {
-		if _, _, ok := parseStat(1, bad); ok {
-			t.Errorf("%q is read as a process", bad)
+func TestZombieIsNotAlive(t *testing.T) {
+	child := exec.CommandContext(t.Context(), "sleep", "60")
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = child.Wait() }()
+	p, ok := Read(child.Process.Pid)
+	if !ok || p.PPID != os.Getpid() || ActivityOf(os.Getpid()).Faults == 0 {
+		t.Errorf("a running child is %+v, and its parent %+v", p, ActivityOf(os.Getpid()))
+	}
+	_ = child.Process.Kill()
+	for deadline := time.Now().Add(time.Minute); p.Alive(); time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("a zombie counts as alive")
 		}
 	}
 }
@@ -24,19 +34,6 @@ func TestNewBackendIsNoPostmaster(t *testing.T) {
 	if all[0].IsPostmaster() || !all[1].IsPostmaster() {
 		t.Errorf("want only the parent as the postmaster: %+v", all)
 	}
-}
-
-func FuzzParseActivity(f *testing.F) {
-	const stat = "7 (a) R b) D 1 7 7 0 -1 4194304 100 0 5 0"
-	if got, want := parseActivity(stat), (Activity{Blocked: true, Faults: 105}); got != want {
-		f.Errorf("got %+v, want %+v", got, want)
-	}
-	f.Add(stat)
-	f.Fuzz(func(t *testing.T, stat string) {
-		if a := parseActivity(stat); a.Runnable && a.Blocked {
-			t.Errorf("%q is in two states", stat)
-		}
-	})
 }
 
 func TestChildrenSince(t *testing.T) {
