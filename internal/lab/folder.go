@@ -8,10 +8,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // ErrHoldsRun is returned for a folder that already holds a run.
@@ -86,15 +85,10 @@ var ErrRunning = errors.New("is in use")
 
 // Lock makes the folder this process's own until unlock, or until it ends.
 func Lock(dir string) (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(dir, ".lock"), os.O_CREATE|os.O_RDWR, 0o644)
-	if err != nil {
-		return nil, fmt.Errorf("lock the run folder: %w", err)
-	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		_ = f.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s %w by another process: wait for it, or interrupt it and then resume", dir, ErrRunning)
-		}
+	f, err := filelock.TryFile(filepath.Join(dir, ".lock"), 0o644)
+	if errors.Is(err, filelock.ErrLocked) {
+		return nil, fmt.Errorf("%s %w by another process: wait for it, or interrupt it and then resume", dir, ErrRunning)
+	} else if err != nil {
 		return nil, fmt.Errorf("lock the run folder: %w", err)
 	}
 	return func() { _ = f.Close() }, nil

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // needFree is what the ladder asks for: two files at once, and some air.
@@ -67,9 +69,9 @@ func lockedDir(path string) (*scratch, error) {
 		_ = os.Remove(dir)
 		return nil, fmt.Errorf("open %s: %w", dir, err)
 	}
-	err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	err = filelock.Try(lock)
 	_, gone := os.Lstat(dir)
-	if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(gone, fs.ErrNotExist) {
+	if errors.Is(err, filelock.ErrLocked) || errors.Is(gone, fs.ErrNotExist) {
 		_ = lock.Close()
 		return nil, nil
 	}
@@ -102,14 +104,10 @@ func removeStale(path string) {
 		if unix.Lstat(dir, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFDIR || int(st.Uid) != os.Geteuid() {
 			continue
 		}
-		f, err := os.Open(dir)
-		if err != nil {
-			continue
-		}
-		if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+		if lock, err := filelock.TryDir(dir); err == nil {
 			_ = os.RemoveAll(dir)
+			_ = lock.Close()
 		}
-		_ = f.Close()
 	}
 }
 

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 	"unicode"
+
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // Host is a server. Commands run on it as root, through sudo if the login is another user.
@@ -92,7 +94,7 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 	// Ctrl-C must reach only holdfast, which still needs ssh to clean up.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.WaitDelay = 5 * time.Second // a ControlPersist master keeps the streams open
-	var stderr tail
+	stderr := tailbuf.Buffer{Limit: 4 << 10}
 	cmd.Stderr = &stderr
 	if c.Stderr != nil {
 		cmd.Stderr = io.MultiWriter(&stderr, c.Stderr)
@@ -123,7 +125,7 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
 	case errors.As(err, &exit):
-		return &Error{Target: h.Target, Code: exit.ExitCode(), Stderr: strings.TrimSpace(strings.ReplaceAll(string(stderr), "\r", ""))}
+		return &Error{Target: h.Target, Code: exit.ExitCode(), Stderr: strings.ReplaceAll(stderr.String(), "\r", "")}
 	}
 	return fmt.Errorf("%s: %w", h.Target, err)
 }
@@ -185,14 +187,5 @@ func (a *afterMarker) Write(p []byte) (int, error) {
 		}
 	}
 	a.seen = a.seen[max(0, len(a.seen)-len(marker)):]
-	return len(p), nil
-}
-
-// tail keeps the last 4 KiB written to it.
-type tail []byte
-
-func (t *tail) Write(p []byte) (int, error) {
-	*t = append(*t, p...)
-	*t = (*t)[max(0, len(*t)-4096):]
 	return len(p), nil
 }

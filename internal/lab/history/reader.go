@@ -8,8 +8,9 @@ import (
 	"hash/crc32"
 	"io"
 	"os"
-	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Reader streams the events of a history.
@@ -41,7 +42,7 @@ func Open(path string) (*Reader, error) {
 		return nil, fmt.Errorf("open history: %w", err)
 	}
 	// A writer holds the lock exclusively from Create to Close.
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+	if err := filelock.TryShared(f); errors.Is(err, filelock.ErrLocked) {
 		f.Close()
 		return nil, fmt.Errorf("open %s: %w: wait for its run to end", path, ErrBusy)
 	}

@@ -7,8 +7,9 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"os"
-	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Writer appends events to a history. It is not safe for concurrent use: a
@@ -46,8 +47,8 @@ func Create(path string, started time.Time) (*Writer, error) {
 }
 
 func (w *Writer) begin(started time.Time) error {
-	if err := syscall.Flock(int(w.f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return fmt.Errorf("lock: %w", err)
+	if err := filelock.Try(w.f); err != nil {
+		return err
 	}
 	h := make([]byte, 0, headerSize)
 	h = append(h, magic...)

@@ -27,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/profile"
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -146,12 +147,7 @@ func lock(run string) (unlock func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("take the guard lock: %w", err)
 	}
-	for {
-		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX); !errors.Is(err, unix.EINTR) {
-			break
-		}
-	}
-	if err != nil {
+	if err := filelock.Wait(f); err != nil {
 		_ = f.Close()
 		return nil, fmt.Errorf("take the guard lock: %w", err)
 	}

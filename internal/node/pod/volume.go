@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -48,7 +49,7 @@ func (v volume) lock(ctx context.Context, log *slog.Logger) error {
 	}
 	defer f.Close()
 	for first := true; ; first = false {
-		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); !errors.Is(err, unix.EWOULDBLOCK) {
+		if err = filelock.Try(f); !errors.Is(err, filelock.ErrLocked) {
 			break
 		}
 		if first {

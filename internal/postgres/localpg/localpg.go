@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // Install is a set of server programs and the user who runs them.
@@ -119,12 +120,12 @@ func (in Install) Command(ctx context.Context, dir, program string, args ...stri
 
 // Output runs cmd and returns the end of its output, which an error also quotes.
 func Output(cmd *exec.Cmd) (string, error) {
-	var out tailBuffer
+	out := tailbuf.Buffer{Limit: keptOutput}
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := runCommand(cmd); err != nil {
-		return string(out), fmt.Errorf("%s: %w%s", filepath.Base(cmd.Path), err, Excerpt(string(out)))
+		return out.Raw(), fmt.Errorf("%s: %w%s", filepath.Base(cmd.Path), err, Excerpt(out.String()))
 	}
-	return string(out), nil
+	return out.Raw(), nil
 }
 
 // Excerpt returns the last lines of a log, each indented on a new line.
@@ -133,11 +134,5 @@ func Excerpt(log string) string {
 	return strings.TrimRight("\n  "+strings.Join(lines[max(0, len(lines)-10):], "\n  "), "\n ")
 }
 
-// tailBuffer keeps the last 16 kB written to it.
-type tailBuffer []byte
-
-func (b *tailBuffer) Write(p []byte) (int, error) {
-	*b = append(*b, p...)
-	*b = (*b)[max(0, len(*b)-16<<10):]
-	return len(p), nil
-}
+// keptOutput is how many bytes of a program's output are kept.
+const keptOutput = 16 << 10

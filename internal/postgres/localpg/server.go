@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // isolation keeps a temporary server from reaching anything outside its data
@@ -62,7 +63,7 @@ type Server struct {
 	dataDir string
 	cmd     *exec.Cmd
 	done    chan struct{}
-	log     tailBuffer // read after done
+	log     tailbuf.Buffer
 	err     error
 }
 
@@ -82,7 +83,7 @@ func (in Install) StartIn(ctx context.Context, sockets, dataDir string, settings
 		settings = append([]string{"transaction_timeout=0"}, settings...)
 	}
 	hba := filepath.Join(sockets, "pg_hba.conf")
-	s := &Server{SocketDir: sockets, dataDir: dataDir, done: make(chan struct{})}
+	s := &Server{SocketDir: sockets, dataDir: dataDir, log: tailbuf.Buffer{Limit: keptOutput}, done: make(chan struct{})}
 	s.cmd = in.Command(ctx, dataDir, "postgres", serverArgs(dataDir, append([]string{"unix_socket_directories=" + sockets, "unix_socket_group=", "hba_file=" + hba}, settings...)...)...)
 	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
 	err := in.trustLocal(sockets)
@@ -138,7 +139,7 @@ func (s *Server) AwaitReady() error {
 	}
 }
 
-func (s *Server) failure() error { return fmt.Errorf("PostgreSQL stopped:%s", Excerpt(string(s.log))) }
+func (s *Server) failure() error { return fmt.Errorf("PostgreSQL stopped:%s", Excerpt(s.log.String())) }
 
 // Stop shuts the server down cleanly.
 func (s *Server) Stop() error {
@@ -176,7 +177,7 @@ func (s *Server) Kill() {
 func (s *Server) Starved() bool {
 	<-s.done
 	status, _ := s.cmd.ProcessState.Sys().(syscall.WaitStatus)
-	return status.Signal() == syscall.SIGKILL || starvation.Match(s.log)
+	return status.Signal() == syscall.SIGKILL || starvation.MatchString(s.log.String())
 }
 
 var starvation = regexp.MustCompile(`No space left on device|quota exceeded|out of memory|terminated by signal 9`)

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -195,10 +196,10 @@ func ManagedBy(pid int) (string, error) {
 }
 
 func isLocked(dir *os.File) bool {
-	if err := unix.Flock(int(dir.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
+	if err := filelock.TryShared(dir); err != nil {
 		return true
 	}
-	_ = unix.Flock(int(dir.Fd()), unix.LOCK_UN)
+	_ = filelock.Unlock(dir)
 	return false
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 const (
@@ -125,7 +126,7 @@ func Lock(db string) (*Dir, error) {
 func (d *Dir) load(db string) (err error) {
 	// The guards of a killed process hold the lock until they have killed its children.
 	for deadline := time.Now().Add(time.Second); ; time.Sleep(20 * time.Millisecond) {
-		if err = unix.Flock(int(d.Handle.Fd()), unix.LOCK_EX|unix.LOCK_NB); !errors.Is(err, unix.EWOULDBLOCK) {
+		if err = filelock.Try(d.Handle); !errors.Is(err, filelock.ErrLocked) {
 			break
 		}
 		if time.Now().After(deadline) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
@@ -20,7 +21,7 @@ import (
 func Run(ctx context.Context, argv []string, limit time.Duration, prepare func(*exec.Cmd)) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	var stderr tail
+	stderr := tailbuf.Buffer{Limit: 300}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = "/", &stderr, attributes()
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
@@ -39,18 +40,8 @@ func Run(ctx context.Context, argv []string, limit time.Duration, prepare func(*
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		err = fmt.Errorf("timed out after %s", limit)
 	}
-	if text := strings.Join(strings.Fields(string(stderr)), " "); text != "" {
+	if text := strings.Join(strings.Fields(stderr.String()), " "); text != "" {
 		return fmt.Errorf("%w: %s", err, termtext.Clean(text))
 	}
 	return err
-}
-
-// tail keeps the last bytes written to it.
-type tail []byte
-
-func (t *tail) Write(p []byte) (int, error) {
-	const limit = 300
-	*t = append(*t, p...)
-	*t = (*t)[max(0, len(*t)-limit):]
-	return len(p), nil
 }

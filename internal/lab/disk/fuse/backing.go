@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Backing is a disk.Image in a directory: objects/XX/INODE (hexadecimal) and
@@ -66,14 +68,11 @@ func OpenBacking(dir string) (*Backing, error) {
 			return nil, fmt.Errorf("backing directory %s contains %q, which %w: use an empty directory", dir, e.Name(), ErrForeign)
 		}
 	}
-	if b.lock, err = os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600); err != nil {
-		return nil, fmt.Errorf("lock the backing directory: %w", err)
+	b.lock, err = filelock.TryFile(filepath.Join(dir, "lock"), 0o600)
+	if errors.Is(err, filelock.ErrLocked) {
+		err = ErrInUse
 	}
-	if err := unix.Flock(int(b.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		b.lock.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			err = ErrInUse
-		}
+	if err != nil {
 		return nil, fmt.Errorf("lock backing directory %s: %w", dir, err)
 	}
 	if err := b.prepare(); err != nil {

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"golang.org/x/sys/unix"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Clean deletes the resources of this user's dead runs, or those of the run named
@@ -49,7 +49,7 @@ func (p *provider) cleanRun(ctx context.Context, id string, found []resource) ([
 	case err == nil:
 		deleted, err := p.client.sweep(ctx, id)
 		return deleted, errors.Join(err, dir.release(err == nil))
-	case errors.Is(err, unix.EWOULDBLOCK):
+	case errors.Is(err, filelock.ErrLocked):
 		p.progress(fmt.Sprintf("Kept run %s: it is still running on this machine.", id))
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err

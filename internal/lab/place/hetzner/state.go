@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"golang.org/x/sys/unix"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 var runID = regexp.MustCompile(`^[0-9a-f]{12}$`)
@@ -39,15 +39,12 @@ func newRunDir(parent, project string) (*runDir, error) {
 	return d, nil
 }
 
-// lockRunDir fails with fs.ErrNotExist for an unknown run and unix.EWOULDBLOCK for a live one.
+// lockRunDir fails with fs.ErrNotExist for an unknown run and filelock.ErrLocked for a live one.
 func lockRunDir(parent, id string) (*runDir, error) {
 	d := &runDir{id: id, path: filepath.Join(parent, id)}
 	var err error
-	if d.lock, err = os.OpenFile(d.file("lock"), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+	if d.lock, err = filelock.TryFile(d.file("lock"), 0o600); err != nil {
 		return nil, err
-	}
-	if err := unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", d.path, err), d.lock.Close())
 	}
 	return d, nil
 }
@@ -59,8 +56,7 @@ func (d *runDir) release(remove bool) (err error) {
 	if remove {
 		err = os.RemoveAll(d.path)
 	}
-	// Closing is not enough while a child that was just forked shares the file.
-	return errors.Join(err, unix.Flock(int(d.lock.Fd()), unix.LOCK_UN), d.lock.Close())
+	return errors.Join(err, filelock.Unlock(d.lock), d.lock.Close())
 }
 
 // localRuns returns the ids of the runs that used the given project.

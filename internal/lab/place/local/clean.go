@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Clean removes what labs left behind whose process is gone: processes, mounts
@@ -105,8 +106,8 @@ func (r remains) String() string {
 
 func cleanLab(id string) (r remains, err error) {
 	dir := filepath.Join(labsDir, id)
-	lock, err := tryLock(filepath.Join(dir, lockName))
-	if errors.Is(err, errLocked) {
+	lock, err := filelock.TryFile(filepath.Join(dir, lockName), 0o600)
+	if errors.Is(err, filelock.ErrLocked) {
 		return r, nil
 	}
 	if err != nil {
@@ -148,8 +149,8 @@ func cleanLab(id string) (r remains, err error) {
 }
 
 func cleanWork(dir string) (r remains, err error) {
-	lock, err := tryLock(filepath.Join(dir, lockName))
-	if errors.Is(err, errLocked) {
+	lock, err := filelock.TryFile(filepath.Join(dir, lockName), 0o600)
+	if errors.Is(err, filelock.ErrLocked) {
 		return r, nil
 	}
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // disk is a host's simulated disk: a process outside the host, which outlives
@@ -29,7 +30,7 @@ type disk struct {
 	owner   int
 	cmd     *exec.Cmd
 	life    io.Closer // closed when this process ends: then the disk ends too
-	says    *tail
+	says    *tailbuf.Buffer
 	dead    chan struct{}
 }
 
@@ -46,7 +47,7 @@ func startDisk(ctx context.Context, h *host) (_ *disk, err error) {
 		control: filepath.Join(dir, "control"),
 		backing: filepath.Join(h.lab.state.work, h.spec.Name),
 		owner:   h.lab.userID,
-		says:    &tail{},
+		says:    &tailbuf.Buffer{Limit: keptOutput},
 		dead:    make(chan struct{}),
 	}
 	for _, p := range []string{dir, d.mount, d.backing} {

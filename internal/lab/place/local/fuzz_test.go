@@ -1,23 +1,20 @@
 package local
 
 import (
+	"errors"
+	"io/fs"
+	"math"
 	"os"
 	"strings"
 	"testing"
 )
 
-func TestParseStartTime(t *testing.T) {
-	own, err := os.ReadFile("/proc/self/stat")
-	if err != nil {
-		t.Fatal(err)
+func TestStartTime(t *testing.T) {
+	if got, err := startTime(os.Getpid()); err != nil || got == 0 {
+		t.Errorf("this process: %d, %v", got, err)
 	}
-	want, err := startTime(os.Getpid())
-	if got, perr := parseStartTime(string(own)); err != nil || perr != nil || got != want || got == 0 {
-		t.Errorf("%d, %v; want %d, %v", got, perr, want, err)
-	}
-	odd := "7 (a) b (c) S 1 7 7 0 -1 4194560 1 2 3 4 9 9 9 9 20 0 1 0 555 6 7\n"
-	if got, err := parseStartTime(odd); err != nil || got != 555 {
-		t.Errorf("a name with parentheses: %d, %v", got, err)
+	if _, err := startTime(math.MaxInt32); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("no process: %v", err)
 	}
 }
 
@@ -43,9 +40,6 @@ func FuzzProc(f *testing.F) {
 	f.Add("5:freezer,cpu:/a\n0::/../..\n", "35 24 0:30 / /sys/fs/cgroup/freezer rw - cgroup cgroup rw,freezer\n30 24 0:26 /x /c rw - cgroup2 cgroup2 rw\n")
 	f.Add("7 (a) b (c) S 1 7 7 0 -1 4194560 1 2 3 4 9 9 9 9 20 0 1 0 555 6 7\n", "")
 	f.Fuzz(func(t *testing.T, a, b string) {
-		if n, err := parseStartTime(a); err != nil && n != 0 {
-			t.Fatalf("%d with %v", n, err)
-		}
 		for _, p := range freezingParents(a, strings.NewReader(b)) {
 			if p.dir == "" {
 				t.Fatalf("%q, %q: a parent without a directory", a, b)

@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // machine is a host from one power on to the next power off: a first process,
@@ -30,8 +30,8 @@ type machine struct {
 	port    *port
 	freezer freezer
 	memory  memoryGroup
-	says    *tail         // what the first process wrote to stderr
-	dead    chan struct{} // closed when the first process, and so all, has ended
+	says    *tailbuf.Buffer // what the first process wrote to stderr
+	dead    chan struct{}   // closed when the first process, and so all, has ended
 
 	mu    sync.Mutex
 	ended bool
@@ -45,7 +45,7 @@ func bootMachine(ctx context.Context, h *host) (_ *machine, err error) {
 	ctx, cancel := context.WithTimeout(ctx, bootDeadline)
 	defer cancel()
 	m := &machine{
-		name: h.spec.Name, root: -1, says: &tail{}, dead: make(chan struct{}),
+		name: h.spec.Name, root: -1, says: &tailbuf.Buffer{Limit: keptOutput}, dead: make(chan struct{}),
 		socks: map[io.Closer]struct{}{},
 	}
 	if m.freezer, err = h.lab.newFreezer(h.spec.Name); err != nil {
@@ -248,26 +248,5 @@ func (m *machine) closeSockets() {
 	}
 }
 
-// tail keeps the last bytes written to it.
-type tail struct {
-	mu  sync.Mutex
-	buf []byte
-}
-
-const tailSize = 2 << 10
-
-func (t *tail) Write(p []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.buf = append(t.buf, p...)
-	if n := len(t.buf) - tailSize; n > 0 {
-		t.buf = append(t.buf[:0], t.buf[n:]...)
-	}
-	return len(p), nil
-}
-
-func (t *tail) String() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return strings.TrimSpace(string(t.buf))
-}
+// keptOutput is how many bytes of a process's output an error quotes.
+const keptOutput = 2 << 10

@@ -22,6 +22,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local/guest"
+	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
 // process is a program that a host's first process started for the lab.
@@ -241,7 +242,7 @@ func (h *host) Run(ctx context.Context, cmd place.Cmd) ([]byte, error) {
 			cmd.Stderr = &out
 		}
 	}
-	said := &tail{}
+	said := &tailbuf.Buffer{Limit: keptOutput}
 	if cmd.Stderr == nil {
 		cmd.Stderr = said
 	}

@@ -15,7 +15,10 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // labsDir holds a directory for each lab of this machine, with what a later
@@ -88,7 +91,7 @@ func newState(workDir string, log *slog.Logger) (_ *state, err error) {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("create a directory of the lab: %w", err)
 		}
-		lock, err := tryLock(filepath.Join(dir, lockName))
+		lock, err := filelock.TryFile(filepath.Join(dir, lockName), 0o600)
 		if err != nil {
 			return nil, fmt.Errorf("lock the lab: %w", err)
 		}
@@ -139,32 +142,15 @@ func (s *state) record(pid int) error {
 
 // startTime is when a process started, in clock ticks after the machine's boot.
 func startTime(pid int) (uint64, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if errors.Is(err, unix.ESRCH) { // it was reaped between the open and the read
-		return 0, fs.ErrNotExist
-	}
+	p, err := procfs.NewProc(pid)
 	if err != nil {
 		return 0, err
 	}
-	start, err := parseStartTime(string(stat))
-	if err != nil {
-		return 0, fmt.Errorf("read /proc/%d/stat: %w", pid, err)
+	stat, err := p.Stat()
+	if errors.Is(err, unix.ESRCH) { // it was reaped between the open and the read
+		return 0, fs.ErrNotExist
 	}
-	return start, nil
-}
-
-// parseStartTime finds field 22, counted from 1, of a /proc/PID/stat. The name,
-// in parentheses, may hold anything.
-func parseStartTime(stat string) (uint64, error) {
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 20 {
-		return 0, fmt.Errorf("%d fields after the name", len(fields))
-	}
-	start, err := strconv.ParseUint(fields[19], 10, 64)
-	if err != nil {
-		return 0, fmt.Errorf("start time: %w", err)
-	}
-	return start, nil
+	return stat.Starttime, err
 }
 
 // remove deletes the lab's directories, and those above them that are empty.
@@ -211,7 +197,7 @@ func lockLabs() (*os.File, error) {
 		if err != nil {
 			return nil, fmt.Errorf("open the lab state directory: %w", err)
 		}
-		if err := retryInterrupted(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) }); err != nil {
+		if err := filelock.Wait(f); err != nil {
 			_ = f.Close()
 			return nil, fmt.Errorf("lock the lab state directory: %w", err)
 		}
@@ -221,33 +207,6 @@ func lockLabs() (*os.File, error) {
 			return f, nil
 		}
 		_ = f.Close()
-	}
-}
-
-// tryLock returns errLocked when another process holds the lock.
-func tryLock(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	err = retryInterrupted(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
-	if err == nil {
-		return f, nil
-	}
-	_ = f.Close()
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, errLocked
-	}
-	return nil, &os.PathError{Op: "lock", Path: path, Err: err}
-}
-
-var errLocked = errors.New("in use by a running lab")
-
-func retryInterrupted(f func() error) error {
-	for {
-		if err := f(); !errors.Is(err, unix.EINTR) {
-			return err
-		}
 	}
 }
 

@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -215,30 +216,22 @@ var errLocked = errors.New("processes of the previous server are still running")
 
 // lockServer takes the file lock that all processes of a managed start inherit. It reveals a
 // postmaster that has not yet changed into its data directory.
-func (pm *Postmaster) lockServer() (*os.File, error) {
-	var f *os.File
-	err := pm.User.As(func() (err error) {
-		f, err = os.OpenFile(pm.lockPath(), os.O_RDWR|os.O_CREATE, 0o600)
+func (pm *Postmaster) lockServer() (f *os.File, err error) {
+	err = pm.User.As(func() (err error) {
+		f, err = filelock.TryFile(pm.lockPath(), 0o600)
 		return err
 	})
-	if err != nil {
-		return nil, err
+	if errors.Is(err, filelock.ErrLocked) {
+		return nil, errLocked
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			err = errLocked
-		}
-		return nil, err
-	}
-	return f, nil
+	return f, err
 }
 
 // locked reports whether a process of a managed start exists.
 func (pm *Postmaster) locked() bool {
 	f, err := pm.lockServer()
 	if err == nil {
-		_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // a child that was just forked shares the file until its exec
+		_ = filelock.Unlock(f)
 		f.Close()
 	}
 	return errors.Is(err, errLocked)

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // DefaultWorkDir holds the disks of running machines.
@@ -96,7 +98,7 @@ func (f *Fleet) makeDir(ctx context.Context) error {
 	if f.dir, err = os.MkdirTemp(f.opts.WorkDir, fleetPrefix); err != nil {
 		return err
 	}
-	f.lock, err = tryLock(f.dir)
+	f.lock, err = filelock.TryDir(f.dir)
 	return err
 }
 
@@ -205,8 +207,8 @@ func Clean(ctx context.Context, workDir string) ([]string, error) {
 			continue
 		}
 		dir := filepath.Join(workDir, e.Name())
-		lock, err := tryLock(dir)
-		if errors.Is(err, syscall.EWOULDBLOCK) || errors.Is(err, os.ErrNotExist) {
+		lock, err := filelock.TryDir(dir)
+		if errors.Is(err, filelock.ErrLocked) || errors.Is(err, os.ErrNotExist) {
 			continue
 		} else if err != nil {
 			return removed, err

@@ -16,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // DefaultCacheDir holds the built images.
@@ -116,23 +118,10 @@ func (i Image) Build(ctx context.Context) (err error) {
 	return os.Rename(partial, i.Dir)
 }
 
-// tryLock locks a directory until the file is closed or the process exits.
-func tryLock(dir string) (*os.File, error) {
-	f, err := os.Open(dir)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		_ = f.Close()
-		return nil, fmt.Errorf("lock %s: %w", dir, err)
-	}
-	return f, nil
-}
-
 func waitForLock(ctx context.Context, dir string) (*os.File, error) {
 	for {
-		f, err := tryLock(dir)
-		if !errors.Is(err, syscall.EWOULDBLOCK) {
+		f, err := filelock.TryDir(dir)
+		if !errors.Is(err, filelock.ErrLocked) {
 			return f, err
 		}
 		select {

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place/drbd"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 const (
@@ -45,10 +46,6 @@ func loadConfig() (c Config, err error) {
 	return c, nil
 }
 
-func tryLock(f *os.File) bool {
-	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
-}
-
 // Start runs `holdfast lab-agent serve` in the background, unless it is running.
 // On return the agent's port accepts connections.
 func Start(ctx context.Context) error {
@@ -61,7 +58,7 @@ func Start(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
-	if !tryLock(lock) {
+	if filelock.Try(lock) != nil {
 		return nil
 	}
 	l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(c.Listen))
@@ -189,7 +186,7 @@ func Clean(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
-	for began := time.Now(); !tryLock(lock); time.Sleep(20 * time.Millisecond) {
+	for began := time.Now(); filelock.Try(lock) != nil; time.Sleep(20 * time.Millisecond) {
 		signal := syscall.SIGTERM
 		switch waited := time.Since(began); {
 		case waited > 2*time.Minute:
