@@ -1,6 +1,6 @@
 package published
 
-// StorageSide is what the talk N gives for the random updates on one disk. Times are ms per transaction.
+// StorageSide is the published result of the random updates on one disk. Times are ms per transaction.
 type StorageSide struct {
 	TPS, Latency                  float64 // the latency is the median
 	PageReads, Flush, Locks, CPU  float64
@@ -9,7 +9,7 @@ type StorageSide struct {
 	VacuumSeconds, BacklogSeconds float64
 }
 
-// The two sides of N.
+// The results for NVMe and gp3 in the talk “Postgres Isn’t Slow. Your Storage Is.”
 var (
 	NVMe = StorageSide{TPS: 16_030, Latency: 4.0, PageReads: 0.3, Flush: 1.5, Locks: 0.2, CPU: 2,
 		ReadingPct: 100 * 9.0 / 64, Cores: 2253.0 / 240, VacuumSeconds: 366, BacklogSeconds: 139}
@@ -17,7 +17,7 @@ var (
 		ReadingPct: 100 * 29.0 / 64, Cores: 251.0 / 240, VacuumSeconds: 964, BacklogSeconds: 238}
 )
 
-// storage matches the models of N's disks, and the real disks that stand in for them.
+// storage matches the models of the talk's disks, and the real disks that stand in for them.
 func storage() []Figure {
 	return append(storageOn("instance-nvme", "gp3-3000"), storageOn(localDisk, volume)...)
 }

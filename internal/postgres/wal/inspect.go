@@ -38,8 +38,9 @@ type Options struct {
 	// gap in one segment may then be what never was flushed; they do not make the
 	// gap a damage.
 	Fresh bool
-	// Debris is the end of such records as found before: up to here they prove nothing.
-	Debris cluster.LSN
+	// UnflushedEnd is the end of the records that an earlier inspection found beyond a gap. They do
+	// not indicate damage.
+	UnflushedEnd cluster.LSN
 	// Listing, if there is one, saves reading the whole of pg_wal again while a receiver
 	// writes there and nothing comes or goes.
 	Listing *Listing
@@ -85,14 +86,14 @@ func (o Options) open(path string, system uint64) (*dir, error) {
 // Report is what a data directory holds.
 type Report struct {
 	Control
-	History    []cluster.Branch // ends in the timeline of the last record
-	End        cluster.LSN      // of the last whole record
-	Replayable cluster.LSN      // below End: replay cannot get there
-	Why        string           // what ends the reading at Replayable
-	Start      cluster.LSN      // reading began here
-	Last       cluster.LSN      // the last record before Replayable begins here
-	Debris     cluster.LSN      // as in Options, for the next time
-	SegSize    uint64
+	History      []cluster.Branch // ends in the timeline of the last record
+	End          cluster.LSN      // of the last whole record
+	Replayable   cluster.LSN      // below End: replay cannot get there
+	Why          string           // what ends the reading at Replayable
+	Start        cluster.LSN      // reading began here
+	Last         cluster.LSN      // the last record before Replayable begins here
+	UnflushedEnd cluster.LSN      // as in Options, for the next time
+	SegSize      uint64
 }
 
 // Inspect reads what dataDir holds.
@@ -181,7 +182,7 @@ func inspectPath(r *reader, redo cluster.LSN, o Options) (Report, error) {
 	if s.last.start < own.Fork {
 		return Report{}, fmt.Errorf("timeline %d: %w", own.Timeline, errEmpty)
 	}
-	rep := Report{History: r.path, End: s.end, Replayable: s.end, Start: start, Last: s.last.start, Debris: o.Debris}
+	rep := Report{History: r.path, End: s.end, Replayable: s.end, Start: start, Last: s.last.start, UnflushedEnd: o.UnflushedEnd}
 	if s.stop != nil {
 		rep.Why = s.stop.Error()
 	}
@@ -209,11 +210,11 @@ func (r *reader) judge(rep *Report, s scanned, o Options) {
 	}
 	far := r.beyond(s.end)
 	switch {
-	case far <= max(s.end, o.Debris):
+	case far <= max(s.end, o.UnflushedEnd):
 	case o.Fresh && (uint64(far)-1)/r.size == uint64(s.end)/r.size:
 		// A receiver, like a primary, flushes a segment before it begins the next:
 		// within one, what lies beyond a gap may never have been flushed.
-		rep.Debris = far
+		rep.UnflushedEnd = far
 	default:
 		rep.End = far
 	}

@@ -163,7 +163,7 @@ func cutAnywhere(t *testing.T, s *pgtest.Server, data string, whole Report) {
 		at -= cluster.LSN(1 + rnd.IntN(3000))
 		edit(t, d, whole.SegSize, at, make([]byte, whole.End-at))
 		got := inspect(t, d, Options{})
-		if uint64(got.End) > align(uint64(at)) || got.Replayable != got.End || got.Debris != 0 {
+		if uint64(got.End) > align(uint64(at)) || got.Replayable != got.End || got.UnflushedEnd != 0 {
 			t.Fatalf("cut at %s: ends at %s, replayable %s", Text(at), Text(got.End), Text(got.Replayable))
 		}
 		if last, _, said := waldump(t, s, d, whole.Start, 1); last != got.Last {
@@ -216,11 +216,11 @@ func gap(t *testing.T, data string, whole Report) {
 		t.Fatalf("without a loss of power that is damage: %+v", got)
 	}
 	got := inspect(t, d, Options{Fresh: true})
-	if got.End > at || got.Replayable != got.End || got.Debris != whole.End {
+	if got.End > at || got.Replayable != got.End || got.UnflushedEnd != whole.End {
 		t.Fatalf("after a loss of power it is the end: %+v", got)
 	}
-	if again := inspect(t, d, Options{Debris: got.Debris}); again.End != got.End || again.Replayable != got.End {
-		t.Fatalf("known debris proves nothing: %+v", again)
+	if again := inspect(t, d, Options{UnflushedEnd: got.UnflushedEnd}); again.End != got.End || again.Replayable != got.End {
+		t.Fatalf("known unflushed records are no damage: %+v", again)
 	}
 	first := (whole.Start &^ (PageSize - 1)) + 3*PageSize // in a segment before
 	if uint64(first)/whole.SegSize == uint64(at)/whole.SegSize {

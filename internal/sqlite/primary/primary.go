@@ -167,7 +167,7 @@ func (p *Primary) run(ctx context.Context, t Tenure) error {
 			p.reloaded, p.failures = true, 0
 			err := p.restartApplication(ctx)
 			answer <- restart{p.app, err}
-		case hasStandby := <-p.monitor.company:
+		case hasStandby := <-p.monitor.hasStandby:
 			p.fitLease(hasStandby)
 		case <-p.monitor.Aged:
 			p.renewEpoch(epochChange{}, "the bucket keeps the versions of deleted files, which slow down Litestream's listings")

@@ -19,14 +19,14 @@ const readinessGrace = 10 * time.Second
 
 // hostWatch is what a primary knows about the other hosts. It is safe for concurrent use.
 type hostWatch struct {
-	mu       sync.Mutex
-	reports  map[string]replica.Report
-	changed  map[string]time.Time // when each report was last seen to change
-	lastGood time.Time
-	known    bool      // the reports have been listed and read
-	read     time.Time // when they last were
-	expected bool      // the primary that this one has replaced may return, and has written no report yet
-	company  time.Time // when a standby last ran, or may have
+	mu              sync.Mutex
+	reports         map[string]replica.Report
+	changed         map[string]time.Time // when each report was last seen to change
+	lastGood        time.Time
+	known           bool      // the reports have been listed and read
+	read            time.Time // when they last were
+	expected        bool      // the primary that this one has replaced may return, and has written no report yet
+	lastStandbySeen time.Time // also set when the bucket could not be read, since a standby may have run then
 }
 
 func (w *hostWatch) record(reports []replica.Report, now time.Time) {
@@ -44,9 +44,9 @@ func (w *hostWatch) record(reports []replica.Report, now time.Time) {
 	w.reports, w.changed, w.known = next, changed, true
 }
 
-// judgeCompany reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
+// standbyPresence reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
 // hosts is the number of reports, and period the time between two calls.
-func (w *hostWatch) judgeCompany(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
+func (w *hostWatch) standbyPresence(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
 	standby = slices.ContainsFunc(w.sightings(now), func(s replica.Sighting) bool {
 		running := s.Role == replica.RoleStandby || s.Role == replica.RoleStarting
 		return running && (s.Fresh || now.Sub(s.Time).Abs() < s.Timeout())
@@ -54,10 +54,10 @@ func (w *hostWatch) judgeCompany(hosts int, period time.Duration, now time.Time)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if standby || now.Sub(w.read) > 5*period { // the standbys were cut off from the bucket too
-		w.company = now
+		w.lastStandbySeen = now
 	}
 	w.read, w.expected = now, w.expected && hosts == 0
-	return standby, hosts == 0 && !w.expected || now.Sub(w.company) > aloneAfter
+	return standby, hosts == 0 && !w.expected || now.Sub(w.lastStandbySeen) > aloneAfter
 }
 
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
@@ -85,9 +85,9 @@ func (m *Monitor) watchHosts(ctx context.Context) {
 		}
 		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
 			m.p.hosts.record(reports, time.Now())
-			standby, alone := m.p.hosts.judgeCompany(len(reports), m.timing.Report, time.Now())
+			standby, alone := m.p.hosts.standbyPresence(len(reports), m.timing.Report, time.Now())
 			if long := m.p.keeper.Alone(); standby && long || alone && !long && m.p.mayBeAlone() {
-				routine.Offer(m.company, standby)
+				routine.Offer(m.hasStandby, standby)
 			}
 		}
 		cancel()

@@ -47,7 +47,7 @@ const (
 	diagnoseGrace = 20 * time.Second
 )
 
-// untilStopped is the length of a load that nobody knows before.
+// untilStopped marks a load of unknown duration.
 const untilStopped = time.Duration(0)
 
 // startDiagnosis starts it on the server's host for a load that takes so long and

@@ -106,8 +106,8 @@ const (
 // bootNote records on tmpfs that a stopped directory's WAL was scanned since boot, and where
 // unflushed remnants end.
 type bootNote struct {
-	incarnation cluster.Incarnation
-	debris      cluster.LSN
+	incarnation  cluster.Incarnation
+	unflushedEnd cluster.LSN
 }
 
 func (wc *Cache) bootNotePath() string { return filepath.Join(wc.RunDir, "wal-seen") }
@@ -143,9 +143,9 @@ func (wc *Cache) scanLocked(ctx context.Context, s Status, m scanMode) (wal.Repo
 		return wc.report, err
 	}
 	o := wal.Options{From: s.Replayed, Received: s.Received, ReceivedOn: wc.receivedOn(s), Live: s.live, Sync: m >= ScanFlushed,
-		Debris: note.debris, Fresh: note.incarnation != inc || inc == 0, Listing: &wc.files}
+		UnflushedEnd: note.unflushedEnd, Fresh: note.incarnation != inc || inc == 0, Listing: &wc.files}
 	if o.Fresh {
-		o.Debris = 0
+		o.UnflushedEnd = 0
 	}
 	began := time.Now()
 	rep, err := wal.Inspect(wc.DataDir, o)
@@ -154,7 +154,7 @@ func (wc *Cache) scanLocked(ctx context.Context, s Status, m scanMode) (wal.Repo
 	}
 	wc.noteReceived(s, rep)
 	if !s.Running && o.Fresh && inc != 0 {
-		if err := wc.writeBootNote(bootNote{inc, rep.Debris}); err != nil {
+		if err := wc.writeBootNote(bootNote{inc, rep.UnflushedEnd}); err != nil {
 			return rep, err
 		}
 	}
@@ -325,7 +325,7 @@ func (wc *Cache) readBootNote() bootNote {
 
 func (wc *Cache) writeBootNote(n bootNote) error {
 	wc.boot = n
-	return wc.WriteVolatile(wc.bootNotePath(), fmt.Appendf(nil, "%d %s\n", n.incarnation, wal.Text(n.debris)))
+	return wc.WriteVolatile(wc.bootNotePath(), fmt.Appendf(nil, "%d %s\n", n.incarnation, wal.Text(n.unflushedEnd)))
 }
 
 // LastReport returns the result of the last scan. It waits for a running one.
