@@ -17,7 +17,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
-	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -223,29 +222,6 @@ func TestLateUploadsStayOutOfTheBase(t *testing.T) {
 	copies.paused.Store(false)
 	b.logged(copied)
 	s.restored().has("a b ")
-}
-
-// The last release without links refuses an epoch until its files are copied, and then follows and replaces its primary.
-func TestReleasedHostMeetsALink(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	f := onS3(t, s3test.Start).fleet("app.db")
-	program := buildRelease(t, released.Fourth)
-	old, current := f.add().ballast(2), f.add()
-	old.program = program
-	f.launch(old).healthy()
-	f.launch(current).healthy()
-	copies := current.uploads()
-	copies.paused.Store(true)
-	f.replicated()
-	current.promote("--planned")
-	current.healthy()
-	old.run(1, "upgrade holdfast", "restore", f.url, old.db+"2")
-	old.answers("/health", 503, "upgrade holdfast")
-	copies.paused.Store(false)
-	f.replicated()
-	old.run(0, "Restored", "restore", f.url, old.db+"2")
-	current.stop()
-	f.holds(f.primary(current), f.commits())
 }
 
 // The new epoch is then compacted as any other.

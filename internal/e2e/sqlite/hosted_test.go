@@ -217,7 +217,7 @@ func (s *site) heartbeat() replica.Heartbeat {
 func TestStartInAnAgedEpoch(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
-	f.program = buildRelease(t, lastWithoutSeal)
+	f.program = lastWithoutSeal.Build(t, t.TempDir())
 	a := f.launch(f.add().ballast(2)).healthy()
 	before := a.status()
 	a.stop()
@@ -357,7 +357,7 @@ func TestUpgradeOfThePrimaryLeavesItsFileUnchanged(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	a, b := f.add(), f.add()
-	a.program = buildRelease(t, lastWithoutSeal)
+	a.program = lastWithoutSeal.Build(t, t.TempDir())
 	f.launch(a).healthy()
 	f.launch(b).healthy()
 	f.replicated()

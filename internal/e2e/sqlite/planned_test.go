@@ -13,7 +13,7 @@ import (
 )
 
 // lastWithoutSeal is the last release whose standbys and stopped primaries accept writes.
-const lastWithoutSeal = released.Release("f7e337f")
+const lastWithoutSeal = released.Fifth
 
 // primaryFirst returns the hosts, beginning with the primary.
 func (f *fleet) primaryFirst() []*host {
@@ -136,7 +136,7 @@ func TestForeignWritersLoseNothing(t *testing.T) {
 func TestForeignWritersLoseCommitsWithoutTheSeal(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db")
-	f.program = buildRelease(t, lastWithoutSeal)
+	f.program = lastWithoutSeal.Build(t, t.TempDir())
 	f.start(2)
 	y := f.withForeignWriters()
 	y.deployAndHandBack(func(standby *host, takeOver func()) {

@@ -3,7 +3,6 @@ package sqlite
 import (
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -164,28 +163,12 @@ func TestReleasedLease(t *testing.T) {
 	})
 }
 
-// buildRelease builds a release from git history.
-func buildRelease(t *testing.T, r released.Release) string {
-	dir := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), "bash", "-euo", "pipefail", "-c", `
-		git -C ../../.. archive "$2" | tar -x -C "$1"
-		cat ../../../go.sum >> "$1/go.sum"
-		cd "$1"
-		go mod edit -dropreplace github.com/hashicorp/go-metrics \
-			-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
-		CGO_ENABLED=0 go build -mod=mod ./cmd/holdfast`, "bash", dir, string(r)).CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return filepath.Join(dir, "holdfast")
-}
-
-// A released host and one of today replace each other after a clean stop. Before released.Fourth, a release knows no directories.
+// A released host and one of today replace each other after a clean stop.
 func TestReleasedHostBesideTodays(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
-	released.EachWith(t, "sqlite-lease", func(t *testing.T, r released.Release) {
-		program := buildRelease(t, r)
+	released.EachRolling(t, func(t *testing.T, r released.Release) {
+		program := r.Build(t, t.TempDir())
 		f := onS3(t, s3test.Start).fleet("app.db")
 		old, current := f.add(), f.add()
 		old.program = program
@@ -213,10 +196,6 @@ func TestReleasedHostBesideTodays(t *testing.T) {
 		f.outage(20*time.Second, nothing)
 		if !current.isPrimary() || strings.Contains(old.output(), "claimed") {
 			t.Error("the released host tried to replace a primary that had a standby")
-		}
-		if r.Before(released.Fourth) {
-			current.run(0, "", "replicate", t.TempDir(), f.url+"2", "--exec", "true")
-			old.run(1, "upgrade holdfast", "restore", f.url+"2", old.db+"2")
 		}
 	})
 }

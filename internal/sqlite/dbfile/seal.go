@@ -150,7 +150,7 @@ func (l *WriteLock) hasWALConnections() bool {
 	if readVersions(l.main)[1] == walMode || hasWAL(l.path) {
 		return true
 	}
-	_, used := usedIndex(l.path) // a copy in rollback mode has overwritten their file
+	used := indexIsUsed(l.path) // a copy in rollback mode has overwritten their file
 	return used
 }
 
@@ -159,7 +159,7 @@ func (l *WriteLock) lockWhole() error {
 	if err := lockFile(l.main); err != nil {
 		return err
 	}
-	if _, used := usedIndex(l.path); used {
+	if indexIsUsed(l.path) {
 		return Disconnect(l.path)
 	}
 	return nil

@@ -178,24 +178,14 @@ func Disconnect(path string) error {
 	return os.Remove(index.Name())
 }
 
-// IsFenced reports whether SQLite refuses the file's WAL index, which is how earlier releases locked a console out. A seal ends that.
-func IsFenced(path string) bool {
-	header, _ := usedIndex(path)
-	return binary.NativeEndian.Uint32(header[:]) == fencedVersion
-}
-
-// usedIndex reports whether a connection uses the WAL index, and returns its header then. The database must not be open in this process.
-func usedIndex(path string) (header indexHeader, used bool) {
+// indexIsUsed reports whether a connection uses the WAL index. The database must not be open in this process.
+func indexIsUsed(path string) bool {
 	index, err := os.Open(path + "-shm")
 	if err != nil {
-		return header, false
+		return false
 	}
 	defer index.Close()
-	if !conflicts(index, indexUsers, 1) {
-		return header, false
-	}
-	header, _, _ = peekIndexHeader(index)
-	return header, true
+	return conflicts(index, indexUsers, 1)
 }
 
 // explainWriter turns ErrLocked into an error that names the process with the write lock, if that is known. index may be nil.

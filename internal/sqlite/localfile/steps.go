@@ -69,7 +69,7 @@ func (c *change) observe() (f plan.File, err error) {
 	header, _ := dbfile.ReadHeader(c.Path) // a file without one is no database
 	isNew := c.isMember() && c.Dir.LastEpoch() == 0
 	isCopy := header.Copied && layout.FileSize(c.Path+"-wal") == 0 // until its first checkpoint, a primary's own file has that header too
-	f.Backup, f.Fenced = !isNew && (header.Rollback || isCopy), dbfile.IsFenced(c.Path)
+	f.Backup = !isNew && (header.Rollback || isCopy)
 	f.Vouched = c.Dir.Updating || layout.Exists(c.Dir.Path(statedir.EndFile))
 	return f, nil
 }

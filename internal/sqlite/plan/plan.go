@@ -88,7 +88,6 @@ type File struct {
 
 	Debris      bool // its path has journals without a file, or something that is no regular file
 	Backup      bool // its header shows a copy that a person has put there
-	Fenced      bool // an earlier release has locked its connections out
 	SealAtStart bool // another host may have replaced this primary since it last ran
 	Vouched     bool // a record says that it has no commits of its own, which only its seal can have kept true
 
@@ -154,7 +153,7 @@ func seal(f File) Step {
 
 func start(r Request, f File) Step {
 	mayBeReplaced := f.Role == Primary && f.SealAtStart && r.Standbys != NoStandby && r.Supervised && !f.Backup
-	if f.Fenced || !r.Force && (f.isCopy() || mayBeReplaced) {
+	if !r.Force && (f.isCopy() || mayBeReplaced) {
 		return seal(f)
 	}
 	return Done

@@ -21,7 +21,7 @@ func steps(r Request, f File, found Commits, visit func(Step, File)) (all []Step
 				f.Role = Standby
 			}
 		case Seal:
-			f.Content, f.Fenced = dbfile.Sealed, false
+			f.Content = dbfile.Sealed
 		case Checkpoint:
 			f.Checkpointed = true
 		case Promote:

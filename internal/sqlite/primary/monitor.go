@@ -38,19 +38,18 @@ type Monitor struct {
 	life    context.Context // ends with stop
 	end     func()
 
-	successor chan *replica.Epoch
-	stalled   chan error     // Litestream needs a restart
-	unfit     chan error     // the primary must resign
-	damaged   routine.Signal // the epoch needs replacing
-	Aged      routine.Signal // its deleted files slow Litestream down
-	company   chan bool      // whether there is a standby, if the lease does not fit that
-	answer    sync.Once
+	successor  chan *replica.Epoch
+	stalled    chan error     // Litestream needs a restart
+	unfit      chan error     // the primary must resign
+	damaged    routine.Signal // the epoch needs replacing
+	Aged       routine.Signal // its deleted files slow Litestream down
+	hasStandby chan bool      // whether there is a standby, if the lease does not fit that
+	answer     sync.Once
 
 	beatNow, UploadNow, verifyNow, auditNow, hostsNow, ageNow routine.Signal
 
 	claimCheck, filesCheck routine.Shared // of the callers of sync
 	urgent                 atomic.Int32   // how many of them wait for an upload
-	published              atomic.Bool    // the claim has the epoch's start
 
 	sampling sync.Mutex // keeps the samples in order
 	checks   host.DiskProbe
@@ -103,7 +102,7 @@ func newMonitor(p *Primary, e *replica.Epoch, txid uint64, verified []replica.Ve
 		txid: txid, audited: txid == 0, state: replica.Running, confirmed: now, announced: now, checkpointed: p.checkpointed,
 		successor: make(chan *replica.Epoch, 1), stalled: make(chan error, 1), unfit: make(chan error, 1), damaged: routine.NewSignal(),
 		beatNow: routine.NewSignal(), UploadNow: routine.NewSignal(), verifyNow: routine.NewSignal(), auditNow: routine.NewSignal(), hostsNow: routine.NewSignal(),
-		ageNow: routine.NewSignal(), Aged: routine.NewSignal(), company: make(chan bool, 1),
+		ageNow: routine.NewSignal(), Aged: routine.NewSignal(), hasStandby: make(chan bool, 1),
 	}
 	m.life, m.end = context.WithCancel(context.Background())
 	if txid > 0 { // without a new commit, no upload would say how much of the WAL is in the bucket
@@ -151,7 +150,7 @@ func (m *Monitor) replicate(ctx context.Context) {
 	jobs.Go(func() { routine.Every(ctx, time.Second, m.tendDatabase) })
 	all := []func(context.Context){m.upload, m.verifyUploads, m.audit}
 	if !m.p.isMember() {
-		all = append(all, m.prune, m.publish, m.files.run)
+		all = append(all, m.prune, m.files.run)
 		jobs.Go(func() { routine.Every(ctx, samplePeriod, m.p.Lease.Check) })
 	}
 	for _, job := range all {
@@ -219,15 +218,6 @@ func (m *Monitor) blockedFor(now time.Time) time.Duration {
 		return 0
 	}
 	return now.Sub(m.reading)
-}
-
-func (m *Monitor) publish(ctx context.Context) {
-	for m.p.Replica.Publish(ctx, m.Epoch) != nil {
-		if !wait.Sleep(ctx, m.timing.List) {
-			return
-		}
-	}
-	m.published.Store(true)
 }
 
 func (m *Monitor) watchClaims(ctx context.Context) {

@@ -141,11 +141,6 @@ func (p *Primary) shutDown(why ending) error {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Shown, err)
 	}
 	p.StoppedCleanly = beat.Complete
-	if !m.published.Load() { // after a very short run
-		ctx, cancel := context.WithTimeout(context.Background(), replica.RequestTimeout)
-		defer cancel()
-		_ = p.Replica.Publish(ctx, m.Epoch)
-	}
 	if beat.Linked && why == (ending{}) && request.Standbys != plan.MayTakeOver {
 		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.Epoch.Number)
 	}

@@ -149,7 +149,7 @@ func (m *Monitor) audit(ctx context.Context) {
 			}
 		})
 		if !m.p.isMember() {
-			_ = m.p.Replica.Publish(ctx, m.Epoch) // the next audit tries again
+			_ = m.p.Replica.RepairClaim(ctx, m.Epoch) // the next audit tries again
 		}
 		if level := compactions.Observe(result.Files, litestream.SnapshotPeriod(m.p.Retention), starved, time.Now()); level > 0 {
 			routine.Offer(m.stalled, fmt.Errorf("the compaction to level %d does not finish", level))

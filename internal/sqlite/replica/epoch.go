@@ -308,8 +308,8 @@ func (r *Replica) Abandon(ctx context.Context, e *Epoch) error {
 	return writeRecord(ctx, r, outcomeKey(e.Number), e)
 }
 
-// Publish copies the start of e into its claim, where earlier releases look for it. It also replaces a damaged record.
-func (r *Replica) Publish(ctx context.Context, e *Epoch) error {
+// RepairClaim replaces a claim that is damaged or lacks the start of e. Readers then need no outcome record.
+func (r *Replica) RepairClaim(ctx context.Context, e *Epoch) error {
 	if claim, err := readRecord[Epoch](ctx, r, epochKey(e.Number)); err == nil && !claim.Started.IsZero() {
 		return nil
 	} else if err != nil && !errors.Is(err, ErrDamaged) {
