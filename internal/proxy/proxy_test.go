@@ -334,18 +334,3 @@ func TestWrongTokenEndsTheProxy(t *testing.T) {
 		}
 	}
 }
-
-func TestOldAgents(t *testing.T) {
-	t.Parallel()
-	b := newTestbed(t)
-	old, conf := b.listen(), b.identity("a").TLS()
-	go serveEach(old, func(c net.Conn) {
-		if kind := []byte{0}; must(c.Read(kind)) == 1 && kind[0] == transport.Requests {
-			_ = tls.Server(c, conf).Handshake()
-		}
-	})
-	b.options.Config.Agents = []string{old.Addr().String()}
-	if err := Run(t.Context(), b.options); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "too old") {
-		t.Error(err)
-	}
-}

@@ -31,7 +31,7 @@ func TestReleasedMessages(t *testing.T) {
 		must(pki.ProxyClientTLS([]byte(c.CA)))
 		hello := readReleased[protocol.Hello](t, r, "proxy/hello.json", protocol.MaxReport)
 		version := "1."
-		if r.Before(released.Sixth) { // these report their commit
+		if r.Before(released.V1) { // these report their commit
 			version = string(r)
 		}
 		if hello.Protocol != protocol.Version || hello.Token != c.Token || !strings.HasPrefix(hello.Report.Version, version) || hello.Report.Pooler == nil {

@@ -290,18 +290,6 @@ func (r *router) state() routerState {
 	return s
 }
 
-// allTooOld reports whether each of n agents has turned out to lack the proxy protocol.
-func (r *router) allTooOld(n int) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, a := range r.agents {
-		if !errors.Is(a.err, errTooOld) {
-			return false
-		}
-	}
-	return len(r.agents) == n
-}
-
 // problemLocked says why new connections are held, or returns "".
 func (r *router) problemLocked() string {
 	t := &r.top

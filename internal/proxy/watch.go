@@ -10,7 +10,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -24,14 +23,9 @@ const (
 	redialMax = 400 * time.Millisecond
 	// seedInterval is the pause between visits to an address that is not a member's.
 	seedInterval = 2 * time.Second
-	// legacyRequests is the first byte of a protocol that every released agent has.
-	legacyRequests = 'h'
 )
 
-var (
-	errTooOld  = errors.New("the agent is too old for `holdfast proxy`: upgrade holdfast on that member and restart its agent")
-	errVisited = errors.New("not a member's address")
-)
+var errVisited = errors.New("not a member's address")
 
 // watchAgents keeps one watcher per member. It also tries the configured addresses while no member
 // answers, in case all members were replaced while the proxy was down.
@@ -102,10 +96,6 @@ func (p *proxy) watch(ctx context.Context, address string) {
 		if !logged {
 			p.log.Warn("cannot use agent", "address", address, "error", err)
 			logged = true
-		}
-		if top, _ := p.router.view(); !p.started.Load() && p.router.allTooOld(len(p.addresses(top))) {
-			p.fail(fmt.Errorf("%w: the cluster's agents are too old for `holdfast proxy`. Upgrade holdfast on the members, one at a time; "+
-				"until then, connect with the strings from `holdfast dsn`", ErrRefused))
 		}
 	}
 }
@@ -203,37 +193,26 @@ func (p *proxy) dialAgentAt(ctx context.Context, address string) (*tls.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	conn, err := dialTLS(ctx, address, protocol.Connection, conf)
-	// A released agent hangs up on the unknown first byte, but completes a handshake after a known
-	// one. The second try rules out an agent that was only starting.
-	if hungUp(err) {
-		if legacy, legacyErr := dialTLS(ctx, address, legacyRequests, conf); legacyErr == nil {
-			_ = legacy.Close()
-			if conn, err = dialTLS(ctx, address, protocol.Connection, conf); hungUp(err) {
-				return nil, errTooOld
-			}
-		}
-	}
+	conn, err := dialTLS(ctx, address, conf)
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return nil, fmt.Errorf("%w; is this file for another cluster, or is a clock wrong?", err)
 	}
 	return conn, cause(err)
 }
 
-// Running asks the agents which proxies use a credential. Agents of earlier releases list none.
+// Running asks the agents which proxies use a credential.
 func Running(ctx context.Context, c *config.Proxy, conf *tls.Config) (all []protocol.Proxy) {
 	lists := make([][]protocol.Proxy, len(c.Agents))
 	var asking sync.WaitGroup
 	for i, address := range c.Agents {
 		asking.Go(func() {
-			conn, err := dialTLS(ctx, address, protocol.Connection, conf)
+			conn, err := dialTLS(ctx, address, conf)
 			if err != nil {
 				return
 			}
 			defer conn.NetConn().Close() //nolint:errcheck // the answer has been read
 			_ = conn.SetDeadline(time.Now().Add(protocol.Timeout))
-			// An earlier release takes the sender for a proxy, and forgets one that is leaving.
-			_ = json.NewEncoder(conn).Encode(protocol.Hello{Protocol: protocol.Version, Token: c.Token, List: true, Report: protocol.Report{Leaving: true}})
+			_ = json.NewEncoder(conn).Encode(protocol.Hello{Protocol: protocol.Version, Token: c.Token, List: true})
 			u, _ := protocol.Read[protocol.Update](protocol.Lines(conn, protocol.MaxUpdate))
 			lists[i] = u.Proxies
 		})
@@ -242,11 +221,7 @@ func Running(ctx context.Context, c *config.Proxy, conf *tls.Config) (all []prot
 	return slices.Concat(lists...)
 }
 
-func hungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-}
-
-func dialTLS(ctx context.Context, address string, first byte, conf *tls.Config) (*tls.Conn, error) {
+func dialTLS(ctx context.Context, address string, conf *tls.Config) (*tls.Conn, error) {
 	raw, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
@@ -254,7 +229,7 @@ func dialTLS(ctx context.Context, address string, first byte, conf *tls.Config) 
 	ctx, cancel := context.WithTimeout(ctx, protocol.Timeout)
 	defer cancel()
 	conn := tls.Client(raw, conf)
-	if _, err = raw.Write([]byte{first}); err == nil {
+	if _, err = raw.Write([]byte{protocol.Connection}); err == nil {
 		err = conn.HandshakeContext(ctx)
 	}
 	if err != nil {

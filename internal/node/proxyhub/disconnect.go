@@ -43,8 +43,6 @@ func confirmations(id string, proxies []protocol.Proxy) (clients int, unconfirme
 		case p.Pooler == nil || seen[p.ID]:
 		case i >= 0:
 			clients += p.Disconnected[i].Clients
-		case !p.Pooler.Disconnects:
-			unconfirmed = append(unconfirmed, "proxy "+p.Label()+" is too old for this command: restart or upgrade it")
 		default:
 			unconfirmed, done = append(unconfirmed, "proxy "+p.Label()+" does not answer: stop or restart it"), false
 		}
