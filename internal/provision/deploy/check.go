@@ -33,6 +33,9 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 			return nil, err
 		}
 	}
+	if err := d.checkJoinVersions(ctx); err != nil {
+		return nil, err
+	}
 	for _, n := range d.nodes {
 		for _, s := range slices.Concat(d.steps(n), d.extensionSteps(n)) {
 			plan = append(plan, n.Name+": "+s.what)
@@ -174,4 +177,14 @@ func portOf(address string) int {
 	_, text, _ := net.SplitHostPort(address)
 	port, _ := strconv.Atoi(text)
 	return port
+}
+
+// checkJoinVersions refuses to install this version on a new member of a cluster from before 1.0.
+func (d *Deployment) checkJoinVersions(ctx context.Context) error {
+	installs := slices.ContainsFunc(d.nodes, func(n *node) bool { return n.found.version == "" })
+	if !installs || !slices.ContainsFunc(d.nodes, func(n *node) bool { return n.found.started() }) {
+		return nil
+	}
+	s, _ := d.status(ctx) // an agent that does not answer may be of any version
+	return s.checkVersions()
 }

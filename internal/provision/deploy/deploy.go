@@ -63,8 +63,7 @@ type Deployment struct {
 	nodes    []*node
 	saved    savedExtensions
 
-	programSum   string    // the SHA-256 of the holdfast that an upgrade installs
-	agentStarted time.Time // when an upgrade last restarted an agent
+	programSum string // the SHA-256 of the holdfast that an upgrade installs
 }
 
 type node struct {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -26,6 +28,7 @@ type status struct {
 
 type member struct {
 	Node, Role, State, Postgres string
+	Version                     string
 	Answers, Fenced, Promotable bool
 	InS                         bool `json:"in_s"`
 	SameZone                    bool `json:"same_zone"`
@@ -56,6 +59,20 @@ func (s status) member(name string) (member, bool) {
 		return member{}, false
 	}
 	return s.Members[i], true
+}
+
+// numberedVersion matches 1.0 and later. Earlier builds report their commit or "dev".
+var numberedVersion = regexp.MustCompile(`^v?[1-9]\d*\.\d`)
+
+// checkVersions refuses a cluster with an agent from before 1.0, which cannot run beside this version.
+func (s status) checkVersions() error {
+	for _, m := range s.Members {
+		if m.Version != "" && !numberedVersion.MatchString(m.Version) {
+			return fmt.Errorf("%w, and no host was changed: %s runs holdfast %s, which is older than 1.0. "+
+				"Upgrade the cluster with holdfast 1.0 first, or stop all agents and upgrade them together", ErrRefused, m.Node, m.Version)
+		}
+	}
+	return nil
 }
 
 // canFailOver reports whether the cluster has the members for an automatic failover.

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -58,5 +59,18 @@ func TestUpgradeOrder(t *testing.T) {
 	s.Members[2].Answers = false
 	if got := order(); got != "cwrba" || s.unhealthy("c") != "" || s.unhealthy("b") == "" {
 		t.Errorf("with c down, the order is %s, and b waits for %q", got, s.unhealthy("b"))
+	}
+}
+
+func TestCheckVersions(t *testing.T) {
+	for version, refused := range map[string]bool{
+		"": false, "1.0.0": false, "1.0.0+dev": false, "1.1.0+git20270105104500.018d9c97.dirty": false, "10.2.0": false,
+		"dev": true, "f7e337f": true, "117dbc9a": true, "17a95f6-dirty": true, "v0.4.0": true,
+	} {
+		s := healthy()
+		s.Members[1].Version = version
+		if err := s.checkVersions(); errors.Is(err, ErrRefused) != refused {
+			t.Errorf("version %q: %v", version, err)
+		}
 	}
 }

@@ -17,13 +17,8 @@ import (
 
 // An upgrade stores no state. Each step follows from what a host has and runs, so a second run continues the first.
 
-const (
-	// settleWithin is how long a cluster that is not ready gets before an upgrade is refused.
-	settleWithin = 20 * time.Second
-	// resendWithin is how long a Raft leader of an earlier release may need to find a restarted agent.
-	// A switchover before then could fail.
-	resendWithin = 20 * time.Second
-)
+// settleWithin is how long a cluster that is not ready gets before an upgrade is refused.
+const settleWithin = 20 * time.Second
 
 // planUpgrade returns the steps of an upgrade. It refuses one that the cluster is not ready for.
 func (d *Deployment) planUpgrade(ctx context.Context) (plan []string, err error) {
@@ -35,6 +30,9 @@ func (d *Deployment) planUpgrade(ctx context.Context) (plan []string, err error)
 		return nil, nil
 	}
 	s, err := d.awaitTurn(ctx, min(settleWithin, d.Timeout), todo)
+	if err := s.checkVersions(); err != nil {
+		return nil, err
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w, and no host was changed: an upgrade needs a healthy cluster, and it %w. See `holdfast status` on a member", ErrRefused, err)
 	}
@@ -237,9 +235,6 @@ func (d *Deployment) command(ctx context.Context, n *node, args ...string) error
 }
 
 func (d *Deployment) switchOver(ctx context.Context, n *node) error {
-	if !wait.Sleep(ctx, resendWithin-time.Since(d.agentStarted)) {
-		return ctx.Err()
-	}
 	args := []string{"switchover"}
 	if d.AcceptLoss {
 		args = append(args, "--yes")
@@ -284,6 +279,5 @@ func (d *Deployment) awaitAgent(ctx context.Context, n *node, isBack func(contex
 	if err != nil {
 		return fmt.Errorf("it %w", err)
 	}
-	d.agentStarted = time.Now()
 	return d.awaitReady(ctx)
 }
