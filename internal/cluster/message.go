@@ -35,10 +35,10 @@ type Heartbeat struct {
 	OnlyAtStart bool `json:"OnlyAtStart,omitempty"`
 	// SelfPromoted is the timeline that pg_promote() began here. Timeline and End then name its fork.
 	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
-	// KnowsSelfPromotion is false from agents that predate selfpromoted.go.
+	// KnowsSelfPromotion is always true. Without it, 1.0 elects no self-promoted member.
 	KnowsSelfPromotion bool `json:"KnowsSelfPromotion,omitempty"`
 
-	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // false from agents that predate reach.go
+	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // true in every heartbeat; 1.0 reads it
 	Listening      bool      `json:"Listening,omitempty"`      // its Postgres takes connections
 	Blocked        []Blocked `json:"Blocked,omitempty"`
 	// HasSuccessor: it cannot connect to the primary's Postgres, but could elect and follow a standby.
@@ -101,7 +101,7 @@ type Report struct {
 	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
 	Damaged         bool       `json:"Damaged,omitempty"`      // it has a damaged page
 
-	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // false from agents that predate replay.go
+	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // false from 1.0
 	ReplayedFor    uint64 `json:"ReplayedFor,omitempty"`    // the last CatchUp.ReplayFor of this election
 	ReplayFailure  string `json:"ReplayFailure,omitempty"`  // why that replay may be incomplete
 }

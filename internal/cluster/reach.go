@@ -371,7 +371,7 @@ func (s State) LinkFaults() string {
 // heardBy returns a peer that still hears one that has long been silent here.
 func (m *machine) heardBy(silent peer) NodeID {
 	for _, p := range m.peers {
-		if p.hb.ReportsBlocked && m.fresh(p.id) && !m.blocked(p.id, silent.id).Silent && p.heardAt > silent.heardAt+m.cfg.Timing.SelfFence {
+		if m.fresh(p.id) && !m.blocked(p.id, silent.id).Silent && p.heardAt > silent.heardAt+m.cfg.Timing.SelfFence {
 			return p.id
 		}
 	}

@@ -94,8 +94,8 @@ func (m *machine) chooseSelfPromoted(c choice, chain []Branch, members []holder,
 			continue
 		}
 		own := h.History[len(h.History)-1]
-		if h.common != len(h.History)-1 || h.pos.LSN != own.Fork || m.timelineInDoubt(own.Timeline) {
-			continue // it had diverged before, or its timeline cannot be told from another
+		if h.common != len(h.History)-1 || h.pos.LSN != own.Fork {
+			continue // it had diverged before
 		}
 		if best.Member.Node == "" || better(h, best, "") {
 			best = h
@@ -121,16 +121,6 @@ func (m *machine) mayHoldUnknowingly(id NodeID, t Timeline) bool {
 	r := m.elect.reports[i]
 	h, _ := receivedWAL(r.History, r.End, r.SelfPromoted)
 	return hasTimeline(h, t)
-}
-
-// timelineInDoubt reports whether a member of S could acknowledge commits on top of another
-// timeline numbered t. An older agent would, in spite of recloneDoubtful.
-func (m *machine) timelineInDoubt(t Timeline) bool {
-	return slices.ContainsFunc(m.cluster.S, func(s Member) bool {
-		p := m.peer(s.Node)
-		aware := s.Node == m.cfg.Self || p != nil && p.hb.KnowsSelfPromotion
-		return !aware && m.mayHoldUnknowingly(s.Node, t)
-	})
 }
 
 // recloneDoubtful returns the nodes with a reclone scheduled for each that may hold another

@@ -63,7 +63,7 @@ func (m *machine) voterTick() {
 			return
 		}
 		if n, _ := m.cluster.Node(m.cfg.Self); !m.known || n.Voter == 0 && !m.caughtUpToVote(n) {
-			return // an older leader would admit it
+			return // the leader would not admit it yet
 		}
 		for _, p := range m.cfg.Peers {
 			m.emit(Send{To: p, Message: JoinVoter{Voter: m.voter.fresh}})

@@ -37,7 +37,7 @@ func releasedStates(t *testing.T, r released.Release, stateDir string) (states [
 		p := released.Decode[quorum.Proposal](t, entry.Data)
 		released.Decode[store.Record](t, p.Data)
 		c, _, err := store.Decode(quorum.Value{Epoch: p.NextEpoch, Version: p.Version + 1, Data: p.Data})
-		if format := store.FormatOf(c.State); err != nil || format != c.Format {
+		if format := store.FormatOf(c.State); err != nil || format != max(c.Format, store.OldestFormat) {
 			t.Fatalf("entry %d has format %d and now needs %d: %v", index, c.Format, format, err)
 		}
 		states = append(states, c)

@@ -52,7 +52,7 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("import-request", reflect.TypeFor[pgimport.Request]())
 	s.Add("import-reply", reflect.TypeFor[pgimport.Reply]())
 	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
-	released.Keeps(t, "fields/requests.txt", s.Fields)
+	released.Keeps(t, "fields/requests.txt", s.Fields, "roster.system string") // 1.0 reads it only from earlier agents
 	released.Keeps(t, "peer-routes.txt", []string{transport.PathFounding, transport.PathRead, transport.PathPropose, transport.PathStatus, transport.PathAttend, transport.PathCommand,
 		transport.PathCredential, transport.PathMembers, transport.PathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
 		transport.PathRepair, transport.PathFullCopy, transport.PathLinkSet, pagecheck.Path, api.PathRollback})
@@ -104,8 +104,8 @@ func testMembershipAndSettings(t *testing.T, release released.Release) {
 			r.Settings.Revision != 1 || r.Settings.Values["work_mem"] != "12MB" || len(r.Settings.HBA) != 1 {
 			t.Errorf("%s: cluster state %+v", name, r)
 		}
-		if format := store.FormatOf(r); format != c.Format {
-			t.Errorf("%s: the unchanged state now needs format %d, which the release cannot read", name, format)
+		if format := store.FormatOf(r); format != max(c.Format, store.OldestFormat) {
+			t.Errorf("%s: the unchanged state now needs format %d, which 1.0 cannot read", name, format)
 		}
 	}
 	if f := released.Decode[recovery.File](t, release.Read(t, "recovery.json")); release != released.Second {

@@ -1,7 +1,6 @@
 package setupcmd
 
 import (
-	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -92,9 +91,6 @@ func renewalText(o certrenew.Options, r certrenew.Result) string {
 		outcome = fmt.Sprintf("NOT installed: %v", r.Err)
 	}
 	apply := "holdfast config reload --config " + r.IdentityDir + "/node.yaml   # or start its agent"
-	if errors.Is(r.Err, certrenew.ErrOldAgent) {
-		apply = "systemctl restart holdfast-node@" + filepath.Base(r.IdentityDir)
-	}
 	host := r.Address[:max(0, strings.LastIndex(r.Address, ":"))] // scp needs the brackets of an IPv6 address
 	return fmt.Sprintf("%s: %s. To install:\n  scp %s/ca.crt %[3]s/node.crt root@%s:%s/\n  ssh root@%s %s",
 		r.Node, outcome, filepath.Join(o.Dir, r.Node), host, r.IdentityDir, strings.Trim(host, "[]"), apply)

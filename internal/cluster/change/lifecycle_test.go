@@ -35,7 +35,7 @@ func TestMeet(t *testing.T) {
 		"blank host":               {Meeting{Ours: side("a", Lineage{}, list(0, "a")), Theirs: grown}, Adopt},
 		"during initdb":            {Meeting{Ours: side("a", Lineage{}, list(0, "a")), Theirs: grown, HasVoter: true}, Yield},
 		"stale sole voter":         {Meeting{Ours: side("a", old, list(0, "a")), Theirs: grown, HasVoter: true, SoleVoter: true}, Yield},
-		"older agent":              {Meeting{Ours: side("a", blank, list(0, "a")), Theirs: side("b", Lineage{}, grown.Members), HasVoter: true, SoleVoter: true}, Yield},
+		"peer without a state":     {Meeting{Ours: side("a", blank, list(0, "a")), Theirs: side("b", Lineage{}, grown.Members), HasVoter: true, SoleVoter: true}, Yield},
 		"sole voter and a learner": {Meeting{Ours: side("a", old, list(0, "a")), Theirs: grown, Logged: grown.Members, HasVoter: true, SoleVoter: true}, Adopt},
 	} {
 		if got := Meet(c.m); got != c.want {

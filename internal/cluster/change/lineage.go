@@ -118,7 +118,7 @@ func (m Meeting) forked() bool {
 		return false
 	case ours.Lineage.Born == 0:
 		return ours.Members.Version == 0
-	case theirs.Lineage.Born == 0 && m.Logged.Version > 0: // an older agent, whose list may be of any lineage
+	case theirs.Lineage.Born == 0 && m.Logged.Version > 0: // it has seen no cluster state, so its list may be of any lineage
 		return false
 	}
 	return m.SoleVoter && (theirs.Members.After(m.Logged) || !m.Logged.Admits(theirs.Identity) && !slices.Contains(m.Logged.Removed, theirs.Identity))

@@ -80,7 +80,7 @@ func TestPlanRebuild(t *testing.T) {
 		{"the source does not answer", []edit{alone, refused, func(f *RebuildFacts) { f.Probe.Disconnected = true }}, nil, "no room"},
 		{"an attempt is resumed", []edit{blank, resumed}, []Step{ResumeStaging, FetchPages}, ""},
 		{"a refusal does not discard that attempt", []edit{blank, resumed, refused}, nil, "no room"},
-		{"an earlier release does", []edit{blank, resumed, refused, func(f *RebuildFacts) { f.Probe.Unsupported = true }}, []Step{BaseBackup}, ""},
+		{"another repair format does", []edit{blank, resumed, refused, func(f *RebuildFacts) { f.Probe.Unsupported = true }}, []Step{BaseBackup}, ""},
 		{"a new member is seeded", []edit{blank, seed(Seeded)}, []Step{RestoreBackup}, ""},
 		{"there is no backup", []edit{blank, seed(NoBackup)}, []Step{RestoreBackup, BaseBackup}, ""},
 		{"the backup is unusable", []edit{blank, seed(SeedFailed)}, []Step{RestoreBackup, DiscardStaging, BaseBackup}, ""},

@@ -118,7 +118,7 @@ func (f RebuildFacts) checksSource() bool {
 // Probe is the result of ProbeSource.
 type Probe struct {
 	Err          error // nil if the source can serve a repair
-	Unsupported  bool  // it runs a release that cannot
+	Unsupported  bool  // it has another repair format
 	Disconnected bool  // it did not answer
 }
 

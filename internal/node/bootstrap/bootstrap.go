@@ -45,10 +45,9 @@ type Bootstrapper struct {
 	inst     *instance.Instance
 	backups  *backup.Service
 
-	promises       *promises
-	founderFormats map[string]int    // what the other members announced
-	inherited      *cluster.Settings // see inheritSettings
-	mode           string            // see chooseMode
+	promises  *promises
+	inherited *cluster.Settings // see inheritSettings
+	mode      string            // see chooseMode
 
 	mu        sync.Mutex
 	inspected *change.Founder // the disk as found at startup
@@ -250,7 +249,6 @@ func (b *Bootstrapper) reportObjection(reason string) {
 
 // askFounders asks the other members in node.yaml what they hold.
 func (b *Bootstrapper) askFounders(ctx context.Context) (others []change.Founder) {
-	b.founderFormats = map[string]int{}
 	for _, m := range b.proc.Config.Members {
 		if m.Name == b.proc.Config.Node {
 			continue
@@ -259,9 +257,6 @@ func (b *Bootstrapper) askFounders(ctx context.Context) (others []change.Founder
 		f := change.Founder{Node: m.Name}
 		err := b.client.Post(each, cluster.NodeID(m.Name), transport.PathFounding, struct{}{}, &f)
 		f.Silent = api.ShortError(err)
-		if f.Silent == "" {
-			b.founderFormats[m.Name] = f.Format
-		}
 		cancel()
 		others = append(others, f)
 	}

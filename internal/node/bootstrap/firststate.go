@@ -16,7 +16,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/store"
-	"github.com/holdfast-db/holdfast/internal/node/transport"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -114,11 +113,11 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 		b.mode = b.chooseMode(ctx)
 	}
 	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.mode), b.proc.Config.K)
-	r.CommonFormat = b.bootstrapFormat(ctx)
-	if r.CommonFormat >= 2 && b.inst.Adopted() {
+	r.CommonFormat = store.OldestFormat // a founder may be silent; the leader raises it later
+	if b.inst.Adopted() {
 		r.Origin = time.Now().UnixMicro()
 	}
-	if err := b.bootstrapZones(&r); err != nil {
+	if err := change.SetCrossZone(&r, b.proc.Config.CrossZone, b.proc.Roster.Current()); err != nil {
 		return err
 	}
 	if err := b.inheritSettings(ctx, &r); err != nil {
@@ -156,34 +155,6 @@ func (b *Bootstrapper) chooseMode(ctx context.Context) string {
 		b.proc.Log.Warn("starting in mode preferred, because mode required could not spare a host", "reason", whyNot)
 	}
 	return mode
-}
-
-// bootstrapZones applies cross_zone to the first cluster state.
-func (b *Bootstrapper) bootstrapZones(r *cluster.ClusterState) error {
-	if b.proc.Config.CrossZone && r.CommonFormat < 1 {
-		b.proc.Log.Warn("cross-zone commits are off because a member runs an older version; upgrade it and run `holdfast cluster set --cross-zone`")
-		return nil
-	}
-	return change.SetCrossZone(r, b.proc.Config.CrossZone, b.proc.Roster.Current())
-}
-
-// bootstrapFormat returns the format that all initial members support.
-func (b *Bootstrapper) bootstrapFormat(ctx context.Context) int {
-	format := store.Format
-	for _, m := range b.proc.Config.Members {
-		f, known := b.founderFormats[m.Name]
-		if !known && m.Name != b.proc.Config.Node {
-			each, cancel := context.WithTimeout(ctx, 2*time.Second)
-			var answer change.Founder
-			_ = b.client.Post(each, cluster.NodeID(m.Name), transport.PathFounding, struct{}{}, &answer) // no answer counts as format 0
-			cancel()
-			f, known = answer.Format, true
-		}
-		if known {
-			format = min(format, f)
-		}
-	}
-	return format
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.

@@ -30,21 +30,19 @@ func (b *Bootstrapper) inheritSettings(ctx context.Context, r *cluster.ClusterSt
 	if b.inherited == nil {
 		b.obs.SetStartup(b.proc.Config.Node + " is checking the settings of the restored cluster")
 		defer b.obs.SetStartup("")
-		settings, differences := b.inherit(ctx, r.CommonFormat >= 1)
+		settings, differences := b.inherit(ctx)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		b.reportDifferences(differences)
 		b.inherited = &settings
 	}
-	if r.CommonFormat >= 1 {
-		r.Settings = *b.inherited
-	}
+	r.Settings = *b.inherited
 	return nil
 }
 
-// inherit returns the settings that fit this host. storable says that the cluster state can hold any.
-func (b *Bootstrapper) inherit(ctx context.Context, storable bool) (cluster.Settings, []description.Difference) {
+// inherit returns the settings that fit this host.
+func (b *Bootstrapper) inherit(ctx context.Context) (cluster.Settings, []description.Difference) {
 	old, err := backup.SourceDescription(ctx, b.proc.Config.FromArchive)
 	if errors.Is(err, archive.ErrNoDescription) {
 		b.proc.Log.Info("the archive has no description of its cluster; only node.yaml configures this one")
@@ -55,10 +53,7 @@ func (b *Bootstrapper) inherit(ctx context.Context, storable bool) (cluster.Sett
 	}
 	rules, moved := description.Relocate(description.KeyHBA, old.HBA, old.Hosts(), b.describeSelf(old).Hosts())
 	wanted, archivers := candidatesOf(old.Settings, rules)
-	f := fitting{rejected: leftOut(wanted, "a member runs an older version of holdfast")}
-	if storable {
-		f = b.fitToHost(ctx, wanted, b.settingsOutsideNodeFile(old))
-	}
+	f := b.fitToHost(ctx, wanted, b.settingsOutsideNodeFile(old))
 	b.proc.Log.Info("carried over the cluster-wide configuration", "settings", len(f.accepted.Values), "rules", len(f.accepted.HBA))
 	return f.accepted, slices.Concat(f.rejected, archivers, moved, b.checkAccess(old, f.accepted.HBA),
 		description.Compare(old, b.describeSelf(old)), b.missingPackages(old))

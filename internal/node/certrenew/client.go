@@ -30,9 +30,6 @@ const (
 
 const requestTimeout = 5 * time.Second
 
-// ErrOldAgent means that an agent reads its certificates only when it starts.
-var ErrOldAgent = errors.New("its agent is too old to renew while running")
-
 type client struct{ http *http.Client }
 
 func newClient(ca *pki.Authority) (client, error) {
@@ -88,8 +85,6 @@ func (c client) call(ctx context.Context, method, address string, body []byte) (
 	switch text, err := io.ReadAll(io.LimitReader(resp.Body, 4<<20)); {
 	case err != nil:
 		a.err = err
-	case resp.StatusCode == http.StatusNotFound:
-		a.err = ErrOldAgent
 	case resp.StatusCode != http.StatusOK:
 		a.err = fmt.Errorf("its agent refused: %s", bytes.TrimSpace(text))
 	default:

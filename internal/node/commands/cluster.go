@@ -65,7 +65,7 @@ func (a *Admin) clusterStep(ctx context.Context, q api.ClusterRequest) (string, 
 	return "", a.updateAndShow(ctx, edit)
 }
 
-// drainPrimary does not keep a stop from going on. An earlier release cannot drain for one.
+// drainPrimary does not keep a stop from going on.
 func (a *Admin) drainPrimary(ctx context.Context, s api.Status) {
 	if !s.Open || len(s.Proxies) == 0 {
 		return

@@ -27,7 +27,7 @@ func (a *Admin) reinitInFull(ctx context.Context, c cluster.Command) (api.Reply,
 		}
 		return a.client.Post(ctx, c.Node, transport.PathFullCopy, full, &struct{}{})
 	}
-	if err := set(true); err != nil && !errors.Is(err, errors.ErrUnsupported) { // an earlier release always copies everything
+	if err := set(true); err != nil {
 		return api.Reply{Text: fmt.Sprintf("cannot ask %s for a full copy (%s): check that its agent runs", c.Node, api.ShortError(err))}, nil
 	}
 	r, err := a.askCore(ctx, c)

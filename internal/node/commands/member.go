@@ -25,8 +25,6 @@ func (a *Admin) RunOnMember(ctx context.Context, q api.MemberRequest) (r api.Mem
 	} else if err = a.client.Post(ctx, q.Node, api.PathMember, q, &r); err != nil {
 		if _, unreachable := errors.AsType[*url.Error](err); unreachable {
 			err = fmt.Errorf("the agent is unreachable (%s)", api.ShortError(err))
-		} else if a.parts.PeerFormats()[q.Node] == 0 {
-			err = errors.New("the agent is too old for this command: upgrade holdfast there")
 		}
 	}
 	r.Node = string(q.Node)

@@ -21,7 +21,6 @@ import (
 
 // Message is the request and the response of transport.PathMembers.
 type Message struct {
-	System     string             `json:"system,omitempty"`
 	Membership cluster.Membership `json:"membership"`
 	Lineage    change.Lineage     `json:"lineage,omitzero"`
 	Recovering bool               `json:"recovering,omitempty"` // the list is withheld
@@ -35,24 +34,11 @@ type answer struct {
 
 // Side returns the sender of m as change.Meet needs it.
 func (m Message) Side(from cluster.Identity) change.Side {
-	s := change.Side{Identity: from, Lineage: m.Lineage, Members: m.Membership}
-	if s.Lineage.Born == 0 { // an older agent, whose cluster has no Origin
-		s.Lineage = change.LineageOf(cluster.ClusterState{}, m.System)
-	}
-	return s
+	return change.Side{Identity: from, Lineage: m.Lineage, Members: m.Membership}
 }
 
 func (s *Syncer) ownRoster() Message {
-	return newMessage(s.proc.Roster.Current(), s.proc.Lineage.Get(), s.store.SystemID())
-}
-
-// newMessage never sets System without Lineage, which would pass for an older agent's message.
-func newMessage(members cluster.Membership, l change.Lineage, system string) Message {
-	m := Message{Membership: members, Lineage: l}
-	if m.Lineage.Born != 0 {
-		m.System = system
-	}
-	return m
+	return Message{Membership: s.proc.Roster.Current(), Lineage: s.proc.Lineage.Get()}
 }
 
 // ExchangeWithSilent compares lists with the peers that send no heartbeats, and with the hosts
@@ -156,7 +142,7 @@ func (s *Syncer) newestRoster(ctx context.Context) (newest cluster.Membership, e
 	}
 	first := slices.Index(errs, nil)
 	if first < 0 {
-		return newest, fmt.Errorf("no member in node.yaml answers with the current version of holdfast: %w", errors.Join(append(errs, store.ErrNoPeer)...))
+		return newest, fmt.Errorf("no member in node.yaml answers: %w", errors.Join(append(errs, store.ErrNoPeer)...))
 	}
 	newest = answers[first].Membership
 	for _, x := range answers {

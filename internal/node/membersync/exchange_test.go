@@ -19,7 +19,7 @@ func TestFoundersOfARestoredClusterAgree(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return newMessage(roster.Current(), known, system).Side(cluster.Identity{Name: name})
+		return Message{Membership: roster.Current(), Lineage: known}.Side(cluster.Identity{Name: name})
 	}
 	reading, done := founder("a", change.Lineage{}), founder("b", change.LineageOf(cluster.ClusterState{Origin: 1800e12}, system))
 	for _, m := range []change.Meeting{{Ours: reading, Theirs: done, HasVoter: true}, {Ours: done, Theirs: reading, HasVoter: true}} {

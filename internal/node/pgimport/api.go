@@ -82,7 +82,7 @@ type Reply struct {
 	Member  check.MemberFacts `json:"member,omitzero"`
 	Key     []byte            `json:"key,omitempty"`
 
-	// Revision is lost if an older agent answers or forwards, as are the request's newer options.
+	// Revision is state.Revision, for the commands of 1.0.
 	Revision int `json:"revision,omitempty"`
 }
 

@@ -90,13 +90,6 @@ func (c Client) Start(ctx context.Context, spec Spec) (*Report, error) {
 
 // check repeats a request until its rehearsal, which can outlast any one request, has ended.
 func (c Client) check(ctx context.Context, q Request) (*Report, error) {
-	if len(q.Spec.ExcludeSchemas) > 0 {
-		if r, err := c.call(ctx, Request{Op: OpProgress}); err != nil {
-			return nil, err
-		} else if r.Revision < state.RevisionOptions {
-			return nil, report.Refuse("an agent is too old for --exclude-schema: upgrade holdfast on every member")
-		}
-	}
 	for q.Token = connect.NewID(); ; {
 		r, err := c.call(ctx, q)
 		if ctx.Err() != nil {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -52,9 +51,7 @@ func (rn *Runner) Serve(ctx context.Context, q api.RollbackRequest) (out api.Rol
 	default:
 		q.Forwarded = true
 		err = rn.client.Post(ctx, primary, api.PathRollback, q, &out)
-		if errors.Is(err, errors.ErrUnsupported) {
-			err = errOlderRelease([]string{string(primary)})
-		} else if err != nil {
+		if err != nil {
 			out.Unknown, err = true, fmt.Errorf("the primary %s is unreachable (%s)", primary, api.ShortError(err))
 		}
 	}
@@ -62,10 +59,6 @@ func (rn *Runner) Serve(ctx context.Context, q api.RollbackRequest) (out api.Rol
 		out.Error, out.Kind = err.Error(), backup.KindOf(err)
 	}
 	return out
-}
-
-func errOlderRelease(members []string) error {
-	return fmt.Errorf("a rollback needs the current version of holdfast on every member: upgrade and start %s first", strings.Join(members, ", "))
 }
 
 func (rn *Runner) serveOnPrimary(ctx context.Context, q api.RollbackRequest, out *api.RollbackReply) (err error) {
@@ -179,9 +172,6 @@ func (rn *Runner) discard(ctx context.Context) ([]api.RollbackMember, error) {
 // checkCluster refuses a rollback that could not begin now.
 func (rn *Runner) checkCluster(ctx context.Context) error {
 	v := rn.obs.Latest()
-	if format, behind := store.CommonFormat(v.ClusterState, rn.store.PeerFormats()); format < store.FormatRollback {
-		return errOlderRelease(behind)
-	}
 	if err := change.CheckRollback(v.ClusterState); err != nil {
 		return err
 	}

@@ -1,13 +1,15 @@
 package store
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 )
 
@@ -15,11 +17,8 @@ import (
 // understands. See "Adding fields to the cluster state" in DESIGN.md.
 const Format = 3
 
-// The formats that features need.
-const (
-	FormatUpgrade  = 2
-	FormatRollback = 3
-)
+// OldestFormat is that of holdfast 1.0, which every member supports. Earlier formats are only read.
+const OldestFormat = 3
 
 // Record is the cluster state as Raft stores it.
 type Record struct {
@@ -32,7 +31,7 @@ type Record struct {
 // Encode encodes the cluster state. It refuses fields that some member would drop.
 func Encode(name, system string, r cluster.ClusterState) ([]byte, error) {
 	format := FormatOf(r)
-	if format > r.CommonFormat {
+	if format > max(r.CommonFormat, OldestFormat) {
 		return nil, fmt.Errorf("the cluster state needs format %d, but not every member supports it", format)
 	}
 	return json.Marshal(Record{format, name, cmp.Or(r.Release.FirstSystem, system), r})
@@ -53,41 +52,8 @@ func Decode(v quorum.Value) (c Record, ok bool, err error) {
 	return c, true, nil
 }
 
-// FormatOf returns the lowest format that can hold r.
-func FormatOf(r cluster.ClusterState) int {
-	if r.Rollback.Phase != "" || slices.ContainsFunc(r.Chain, func(b cluster.Branch) bool { return b.Rollback }) {
-		return FormatRollback
-	}
-	base := cluster.ClusterState{
-		Version: r.Version, Epoch: r.Epoch, Named: r.Named, Primary: r.Primary, Timeline: r.Timeline, LastTimeline: r.LastTimeline,
-		S: r.S, K: r.K, WantK: r.WantK, Mode: r.Mode, Degraded: r.Degraded, Chain: r.Chain, Nodes: slices.Clone(r.Nodes), Paused: r.Paused,
-		CommonFormat: r.CommonFormat, // an agent that drops it thereby corrects it
-	}
-	r.Membership.Joins = nil // any agent may drop it
-	for i, n := range r.Nodes {
-		base.Nodes[i] = cluster.Node{ID: n.ID, Voter: n.Voter, Witness: n.Witness, NoFailover: n.NoFailover, Reader: n.Reader,
-			Reinit: n.Reinit, Rebuild: n.Rebuild, Leaving: n.Leaving, Fenced: n.Fenced}
-	}
-	if sameJSON(r, base) {
-		return 0
-	}
-	base.Membership = cluster.Membership{Generation: r.Membership.Generation, Version: r.Membership.Version, Hosts: r.Membership.Hosts, Removed: r.Membership.Removed}
-	base.Settings = cluster.Settings{Revision: r.Settings.Revision, Values: r.Settings.Values, HBA: r.Settings.HBA}
-	base.CrossZone = r.CrossZone
-	for i, n := range r.Nodes {
-		base.Nodes[i].KeepFenced, base.Nodes[i].Zone = n.KeepFenced, n.Zone
-	}
-	if sameJSON(r, base) {
-		return 1
-	}
-	return FormatUpgrade
-}
-
-func sameJSON(a, b cluster.ClusterState) bool {
-	x, errA := json.Marshal(a)
-	y, errB := json.Marshal(b)
-	return errA == nil && errB == nil && bytes.Equal(x, y)
-}
+// FormatOf returns the lowest format that can hold a state. No field is newer than OldestFormat.
+func FormatOf(cluster.ClusterState) int { return OldestFormat }
 
 // CommonFormat returns what r.CommonFormat should be, and the members that keep it
 // below this version's. A member that is not connected counts as recorded in r.
@@ -99,6 +65,7 @@ func CommonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (for
 		if !connected {
 			f, why = r.CommonFormat, " (unreachable)"
 		}
+		f = max(f, OldestFormat)
 		if f < Format && (connected || !n.Leaving) {
 			format, behind = min(format, f), append(behind, string(n.ID)+why)
 		}
@@ -107,4 +74,19 @@ func CommonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (for
 		format = max(format, FormatOf(r)) // fields in use cannot be taken back
 	}
 	return format, behind
+}
+
+// checkPeers refuses peers from before 1.0, which cannot read the states that this version writes.
+func checkPeers(announced map[cluster.NodeID]int) error {
+	var old []string
+	for _, id := range slices.Sorted(maps.Keys(announced)) {
+		if announced[id] < OldestFormat {
+			old = append(old, string(id))
+		}
+	}
+	if len(old) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: holdfast on %s is older than 1.0, and cannot run beside this version: upgrade every member to 1.0 first, or stop all agents and upgrade them together",
+		process.ErrRefused, strings.Join(old, ", "))
 }

@@ -16,9 +16,18 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
-// RecordFormat keeps CommonFormat current while this node is the Raft leader.
+// RecordFormat keeps CommonFormat current while this node is the Raft leader. On every node, it
+// logs peers from before 1.0 once a minute.
 func (s *Store) RecordFormat(ctx context.Context, obs *observe.Observations) {
+	var logged time.Time
 	for pulse.Sleep(ctx, time.Second) {
+		if err := checkPeers(s.PeerFormats()); err != nil {
+			if time.Since(logged) >= time.Minute {
+				s.proc.Log.Error("unsupported mix of versions", "error", err)
+				logged = time.Now()
+			}
+			continue
+		}
 		v := obs.Latest()
 		if !v.Leads || !v.Open {
 			continue
@@ -71,6 +80,9 @@ func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterS
 
 // TryUpdate is one attempt of UpdateAnytime.
 func (s *Store) TryUpdate(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
+	if err := checkPeers(s.PeerFormats()); err != nil {
+		return cluster.ClusterState{}, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*s.Timeout)
 	defer cancel()
 	v, err := s.ReadValue(ctx)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -96,9 +95,6 @@ func (u *Upgrader) lockDirectory(ctx context.Context) error {
 }
 
 func (u *Upgrader) checkCluster(ctx context.Context, r cluster.ClusterState) error {
-	if format, behind := store.CommonFormat(r, u.store.PeerFormats()); format < store.FormatUpgrade {
-		return fmt.Errorf("this needs the current version of holdfast on every member: upgrade and start %s first", strings.Join(behind, ", "))
-	}
 	if err := change.CheckUpgrade(r); err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 
 // This file carries the files with which standbys link their data in a major upgrade.
 
-// ServeLinkSet answers 404 if there is none, as an earlier release does.
+// ServeLinkSet answers 404 if there is none.
 func (u *Upgrader) ServeLinkSet(w http.ResponseWriter, r *http.Request) {
 	if u.inst == nil {
 		http.NotFound(w, r)

@@ -290,7 +290,7 @@ func (u *Upgrader) Serve(ctx context.Context, q api.UpgradeRequest) (out api.Upg
 	default:
 		q.Forwarded = true
 		if err = u.client.Post(ctx, primary, api.PathUpgrade, q, &out); err != nil {
-			out.Unknown, err = true, fmt.Errorf("the primary %s is unreachable, or runs an older holdfast (%s)", primary, api.ShortError(err))
+			out.Unknown, err = true, fmt.Errorf("the primary %s is unreachable (%s)", primary, api.ShortError(err))
 		}
 	}
 	if err != nil {

@@ -50,7 +50,7 @@ func judge(spec state.Spec, f facts) report.Report {
 		judgeReplication(&r, spec, f) // the source's settings, slots and WAL senders
 		judgeTables(&r, spec, f)      // what logical replication needs of each table
 	}
-	judgeMembers(&r, spec, f) // disk space, extensions and locales on every member
+	judgeMembers(&r, f) // disk space, extensions and locales on every member
 	copyschema.JudgeUndumped(&r, f.undumped, f.roles.Roles)
 	describeRoles(&r, spec, f)
 	roles.JudgeMemberships(&r, f.roleSets)
@@ -295,19 +295,12 @@ func judgeTables(r *report.Report, spec state.Spec, f facts) {
 	r.AddNote("Logical replication cannot carry these tables, so they are compared and copied while writes are stopped", late)
 }
 
-func judgeMembers(r *report.Report, spec state.Spec, f facts) {
+func judgeMembers(r *report.Report, f facts) {
 	lacking := map[string][]string{}
-	revision := 0
-	switch {
-	case spec.Source.HasSecrets():
-		revision = state.RevisionSealed
-	case len(spec.ExcludeSchemas) > 0, closedLimit(spec, f) > 0:
-		revision = state.RevisionOptions
-	}
 	for _, name := range slices.Sorted(maps.Keys(f.members)) {
 		m := f.members[name]
 		if m.Error != "" {
-			r.AddObstacle("member "+name+" cannot be checked: "+m.Error, "bring it back with the current holdfast, or remove it with `holdfast cluster leave`")
+			r.AddObstacle("member "+name+" cannot be checked: "+m.Error, "bring it back, or remove it with `holdfast cluster leave`")
 			continue
 		}
 		for _, thing := range m.Missing {
@@ -320,9 +313,6 @@ func judgeMembers(r *report.Report, spec state.Spec, f facts) {
 		if m.FreeBytes < need {
 			r.AddObstacle(fmt.Sprintf("member %s has %s of disk space, and needs about %s", name, units.Bytes(m.FreeBytes), units.Bytes(need)),
 				"free or add disk space")
-		}
-		if m.Revision < revision {
-			r.AddObstacle("member "+name+" could not continue this import after a failover", "upgrade holdfast on it")
 		}
 		if m.SourceError != "" {
 			r.Notes = append(r.Notes, "Member "+name+" could not continue the import after a failover: "+m.SourceError+".")

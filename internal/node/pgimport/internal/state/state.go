@@ -71,7 +71,7 @@ type State struct {
 	Phase   Phase     `json:"phase"`
 	Started time.Time `json:"started"`
 	Spec
-	// Sealed has the password and the TLS files of Source. Releases before RevisionSealed left them in Source.
+	// Sealed has the password and the TLS files of Source. Releases before 1.0 left them in Source.
 	Sealed *Sealed `json:"sealed,omitempty"`
 
 	Identity    string `json:"identity"` // of the source database
@@ -131,12 +131,8 @@ func (s *State) Finish(phase Phase) {
 	s.Phase, s.Source.Password, s.Source.Files, s.Sealed, s.Baseline = phase, "", nil, nil, nil
 }
 
-// The revisions count the additions to FormatVersion that older agents would silently ignore.
-const (
-	RevisionOptions = 1 // ExcludeSchemas and ClosedLimit
-	RevisionSealed  = 2 // Sealed, and the consent to omissions
-	Revision        = RevisionSealed
-)
+// Revision counts the additions to FormatVersion. 1.0 refuses some imports unless every member announces it.
+const Revision = 2
 
 // MarkOpen enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
 func (s *State) MarkOpen(activeJobs, idleJobs []int64) {
