@@ -5,20 +5,18 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
-	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// TestRepairForReleasedAgents has an upgraded primary restore the role and database that
-// released standbys need, and then fails over to one of them.
-func TestRepairForReleasedAgents(t *testing.T) {
+// The first release kept a schema in the database postgres. Today's agents take it over, and
+// restore that database and their role without it.
+func TestCatalogOfTheFirstRelease(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, released.First)})
-	load, n := c.StartLoad(), c.Standbys()[0]
-	n.StopAgent()
-	n.Binary = testbin.Build(t)
-	n.Start()
-	switchover(c, n)
+	load := c.StartLoad()
+	upgradeStopped(t, c)
+	c.AwaitHealthy()
+	n := c.Primary()
 	await := func(on *clustertest.Node, query string) {
 		c.Eventually(query, func() error { _, err := on.Query("postgres", query); return err })
 	}

@@ -108,16 +108,14 @@ func checkRoutes(t *testing.T, n *clustertest.Node) {
 // are mixed, each one is primary once, and the primary crashes once.
 func TestRollingUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	released.Each(t, testRollingUpgrade)
+	released.EachRolling(t, testRollingUpgrade)
 }
 
 func testRollingUpgrade(t *testing.T, from released.Release) {
 	current := testbin.Build(t)
 	c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, from)})
 	load := c.StartLoad()
-	if from != released.First {
-		c.Primary().MustRun("config", "set", "work_mem=12MB")
-	}
+	c.Primary().MustRun("config", "set", "work_mem=12MB")
 	upgrade := func(n *clustertest.Node) {
 		const started = "SELECT pg_postmaster_start_time()"
 		before := n.Exec("postgres", started)
@@ -150,13 +148,76 @@ func testRollingUpgrade(t *testing.T, from released.Release) {
 	crashPrimary()
 	load.Verify()
 	for _, m := range c.AwaitHealthy().Members {
-		if strings.HasPrefix(m.Version, string(from)) {
+		if strings.HasSuffix(m.Version, string(from)) {
 			t.Errorf("%s still runs %s", m.Node, m.Version)
 		}
-		if got := c.Node(m.Node).Exec("postgres", "SHOW work_mem"); from != released.First && got != "12MB" {
+		if got := c.Node(m.Node).Exec("postgres", "SHOW work_mem"); got != "12MB" {
 			t.Errorf("work_mem on %s is %s", m.Node, got)
 		}
 	}
+}
+
+// TestStoppedUpgrade upgrades a cluster from before 1.0 with all agents stopped.
+func TestStoppedUpgrade(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	released.Each(t, func(t *testing.T, from released.Release) {
+		if !from.Before(released.V1) {
+			testenv.SkipNotApplicable(t, "TestRollingUpgrade covers this release")
+		}
+		c := startReleased(t, from)
+		load := c.StartLoad()
+		if from != released.First {
+			c.Primary().MustRun("config", "set", "work_mem=12MB")
+		}
+		const identity = "SELECT system_identifier || ' ' || current_setting('wal_segment_size') || ' ' || current_setting('work_mem') FROM pg_control_system()"
+		load.AwaitWrites()
+		want, incarnations := "", map[string]string{}
+		c.Eventually("the setting on the primary", func() error {
+			if want = c.Primary().Exec("postgres", identity); from != released.First && !strings.HasSuffix(want, "12MB") {
+				return errors.New(want)
+			}
+			return nil
+		})
+		for _, n := range c.Nodes {
+			incarnations[n.Name] = n.Incarnation()
+		}
+
+		upgradeStopped(t, c)
+		c.AwaitHealthy()
+		load.AwaitWrites()
+		c.Primary().MustRun("config", "set", "max_connections=110")
+		c.Primary().MustRun("restart", "--rolling")
+		for _, n := range c.Nodes {
+			if got := n.Exec("postgres", identity) + " " + n.Exec("postgres", "SHOW max_connections"); got != want+" 110" || n.Incarnation() != incarnations[n.Name] {
+				t.Errorf("%s has %q in incarnation %s, want %q in %s", n.Name, got, n.Incarnation(), want+" 110", incarnations[n.Name])
+			}
+		}
+		c.Await("readiness", func(s api.Status) bool { return s.FailoverReady })
+		c.Primary().Kill()
+		load.Verify()
+	})
+}
+
+// An agent that is upgraded alone names its peers from before 1.0. Stopping all agents still upgrades the cluster.
+func TestAgentMeetsPeersFromBefore1(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := startReleased(t, released.Fifth)
+	load, n := c.StartLoad(), c.Standbys()[0]
+	upgradeAgent(t, n)
+	const want = "is older than 1.0"
+	c.Eventually("the message in the log", func() error {
+		if !strings.Contains(string(readFile(t, n.LogFile())), want) {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	if r := n.Run("config", "set", "work_mem=12MB"); r.Code != 4 || !strings.Contains(r.Stderr, want) {
+		t.Errorf("config set: %s", r)
+	}
+	load.AwaitWrites()
+	upgradeStopped(t, c)
+	c.AwaitHealthy()
+	load.Verify()
 }
 
 // switchover retries, because a switchover is refused while its target catches up.

@@ -17,7 +17,7 @@ import (
 // A forced failover refuses while an agent that it needs cannot replay the archive.
 func TestForcedFailoverAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	old, current := buildReleased(t, released.Sixth), testbin.Build(t)
+	old, current := buildReleased(t, released.V1), testbin.Build(t)
 	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir()}})
 	c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 })
 	primary, fenced, candidate := c.Primary(), c.Standbys()[0], c.Standbys()[1]

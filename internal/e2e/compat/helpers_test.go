@@ -72,14 +72,6 @@ func background(t *testing.T, n *clustertest.Node, args ...string) {
 	})
 }
 
-// needPooler is for the released proxies, which pool with PgBouncer.
-func needPooler(t *testing.T) {
-	t.Helper()
-	if _, err := exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
-		testenv.SkipMissing(t, "pgbouncer", err.Error())
-	}
-}
-
 // startSource returns the address of a plain server's database shop, which has the table orders.
 func startSource(t *testing.T) string {
 	t.Helper()

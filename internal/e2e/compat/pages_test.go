@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
+	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -15,7 +16,7 @@ import (
 // Release 1.0 knows no batches of pages. Members of both releases must still compare every page.
 func TestPageCheckWithReleasedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, Binary: buildReleased(t, "9807386d"), InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, Binary: buildReleased(t, released.V1), InitFlags: []string{"--profile", "patient"}})
 	primary, standby := c.Primary(), c.Standbys()[0]
 	standby.StopAgent()
 	standby.Binary = testbin.Build(t)

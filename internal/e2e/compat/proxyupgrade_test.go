@@ -24,8 +24,7 @@ import (
 // are upgraded. Their pooled connections must outlast a switchover at each stage.
 func TestProxiesAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	needPooler(t)
-	released.EachWith(t, "proxy", testProxiesAcrossAnUpgrade)
+	released.EachRolling(t, testProxiesAcrossAnUpgrade)
 }
 
 func testProxiesAcrossAnUpgrade(t *testing.T, from released.Release) {

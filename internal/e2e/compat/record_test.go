@@ -86,7 +86,6 @@ func TestRecordCluster(t *testing.T) {
 
 // recordProxy records a pooling proxy's files, and its first messages with the primary's agent.
 func recordProxy(t *testing.T, c *clustertest.Cluster) {
-	needPooler(t)
 	file, state := c.IssueProxy("web", "--role", clustertest.AppUser), t.TempDir()
 	text := readFile(t, file)
 	released.Record(t, "proxy/proxy.yaml", text)

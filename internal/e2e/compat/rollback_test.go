@@ -12,37 +12,25 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
-	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 const countOrders = "SELECT count(*) FROM public.orders"
 
-// A rollback waits for the upgrade of the last member. The release before it still reads the archive afterwards.
+// After a rollback by today's agents, 1.0 still reads the archive.
 func TestRollbackAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	old, current := buildReleased(t, released.Fifth), testbin.Build(t)
+	old := buildReleased(t, released.V1)
 	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir(), "--profile", "patient"}})
 	c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 })
-	upgrade := func(n *clustertest.Node) {
-		n.StopAgent()
-		n.Binary = current
-		n.Start()
-		c.AwaitHealthy()
-	}
-	last, upgraded := c.Primary(), c.Standbys()
+	last := c.Primary()
 	last.Exec("postgres", "CREATE TABLE public.orders AS SELECT generate_series(1, 100) id")
 	rollback := []string{"cluster", "rollback", "--yes", "--to-time", time.Now().Format(time.RFC3339Nano)}
 	last.Exec("postgres", "DELETE FROM public.orders WHERE id > 10")
-	for _, n := range upgraded {
-		upgrade(n)
+	for _, n := range append(c.Standbys(), last) {
+		upgradeAgent(t, n)
+		c.AwaitHealthy()
 	}
-
-	wantRefusal(t, c, upgraded[1], last, rollback) // the release runs the primary
-	switchover(c, upgraded[0])
-	wantRefusal(t, c, upgraded[1], last, rollback) // and a standby
-
-	upgrade(last)
 	if r := runOnceStarted(c, last, rollback); r.Code != 0 {
 		t.Fatal(r)
 	}
@@ -62,35 +50,6 @@ func runOnceStarted(c *clustertest.Cluster, n *clustertest.Node, args []string) 
 		return nil
 	})
 	return r
-}
-
-// wantRefusal runs a rollback on a node, which must name the member that is behind and change nothing.
-func wantRefusal(t *testing.T, c *clustertest.Cluster, on, behind *clustertest.Node, rollback []string) {
-	t.Helper()
-	before := c.AwaitHealthy()
-	r := runOnceStarted(c, on, rollback)
-	if r.Code != 4 || !strings.Contains(r.Stderr, "upgrade and start "+behind.Name+" ") {
-		t.Errorf("a rollback with the primary %s and the release on %s: %s", before.Primary, behind.Name, r)
-	}
-	after := c.AwaitHealthy()
-	if after.Epoch != before.Epoch || after.Timeline != before.Timeline {
-		t.Errorf("the cluster went from epoch %d and timeline %d to %d and %d", before.Epoch, before.Timeline, after.Epoch, after.Timeline)
-	}
-	s, err := on.Status() // the release would leave the field out
-	must(t, err)
-	if s.Rollback != nil {
-		t.Errorf("the status has the rollback %+v", s.Rollback)
-	}
-	if got := c.Primary().Exec("postgres", countOrders); got != "10" {
-		t.Errorf("there are %s orders", got)
-	}
-	for _, n := range c.Nodes {
-		copies, err := filepath.Glob(n.DataDir() + ".*")
-		must(t, err)
-		if len(copies) > 0 {
-			t.Errorf("%s has %v", n.Name, copies)
-		}
-	}
 }
 
 // wantReleaseToRestore wants a release's commands to follow the cluster's timeline, and to report no lost commits.

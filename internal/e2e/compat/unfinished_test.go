@@ -32,6 +32,18 @@ func upgradeAgent(t *testing.T, n *clustertest.Node) {
 	n.Start()
 }
 
+// upgradeStopped stops every agent, and then starts today's. That is how a cluster from before 1.0 upgrades.
+func upgradeStopped(t *testing.T, c *clustertest.Cluster) {
+	current := testbin.Build(t)
+	for _, n := range c.Nodes {
+		n.StopAgent()
+	}
+	for _, n := range c.Nodes {
+		n.Binary = current
+		n.Start()
+	}
+}
+
 // rebootUpgraded crashes every host, and starts today's agents.
 func rebootUpgraded(t *testing.T, c *clustertest.Cluster) {
 	for _, n := range c.Nodes {
@@ -81,8 +93,12 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 			obstacle := preventClones(t, primary)
 			background(t, primary, append(upgrade, "--yes")...)
 			c.Await("a failed clone", cloneFailed)
-			for _, n := range c.Nodes {
-				upgradeAgent(t, n)
+			if from.Before(released.V1) {
+				upgradeStopped(t, c)
+			} else {
+				for _, n := range c.Nodes {
+					upgradeAgent(t, n)
+				}
 			}
 			must(t, os.Remove(obstacle))
 			finish(t, c, load, cluster.UpgradeDone)
@@ -90,18 +106,14 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 	})
 }
 
-// A standby links its files only if both its agent and the primary's can.
+// Standbys link their files although one agent is not upgraded.
 func TestMajorUpgradeWithMixedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Setenv("HOLDFAST_PG_BINDIR", testenv.PostgresMajor(t, 14))
 	bin := testenv.PostgresMajor(t, 15)
 	testbin.Build(t)
-	released.EachWith(t, "upgrade", func(t *testing.T, from released.Release) {
-		linksIfStays := map[string]int{"standby": 2, "primary": 2}
-		if from.Before(released.Fourth) { // its agents cannot link
-			linksIfStays = map[string]int{"standby": 1, "primary": 0}
-		}
-		for stays, links := range linksIfStays {
+	released.EachRolling(t, func(t *testing.T, from released.Release) {
+		for _, stays := range []string{"standby", "primary"} {
 			t.Run(stays, func(t *testing.T) {
 				c := startReleased(t, from)
 				old := map[string]*clustertest.Node{"standby": c.Standbys()[0], "primary": c.Primary()}[stays]
@@ -115,8 +127,8 @@ func TestMajorUpgradeWithMixedAgents(t *testing.T) {
 				t.Log(c.Primary().MustRun("upgrade", "--bin", bin, "--yes"))
 				load.Verify()
 				c.AwaitHealthy()
-				if got := c.PromoteLinked(bin); got != links {
-					t.Errorf("%d standbys have linked their files, want %d", got, links)
+				if got := c.PromoteLinked(bin); got != 2 {
+					t.Errorf("%d standbys have linked their files, want 2", got)
 				}
 			})
 		}
@@ -129,6 +141,10 @@ func TestUnfinishedImport(t *testing.T) {
 		c, source := startReleased(t, from), startSource(t)
 		c.Primary().MustRun("import", "start", source)
 		awaitImport(c, "an import that is ready", func(s pgimport.Status) bool { return s.Ready })
+		if from.Before(released.V1) {
+			upgradeStopped(t, c)
+			c.AwaitHealthy()
+		}
 		for _, n := range append(c.Standbys(), c.Primary()) {
 			execOn(t, source, "INSERT INTO orders DEFAULT VALUES")
 			upgradeAgent(t, n)

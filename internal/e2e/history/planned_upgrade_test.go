@@ -1,14 +1,12 @@
 package history
 
 import (
-	"time"
-
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
 // The operations upgrade-from-COMMIT start the cluster on a release, and upgrade it as the manual says.
 func init() {
-	for _, r := range released.All() {
+	for _, r := range released.Rolling() {
 		register(operation{
 			name: "upgrade-from-" + string(r), kind: planned, roles: primaryOnly, release: r,
 			when: func(s shape) bool { return s.steps == 0 },
@@ -30,7 +28,6 @@ func upgradeHoldfast(a *act) func() {
 	for _, m := range a.others(a.on) {
 		upgrade(m)
 	}
-	a.sleep(20 * time.Second)
 	a.holdfast("switchover")
 	upgrade(a.on)
 	a.reconfigure(func(i *installation) { i.release = "" })

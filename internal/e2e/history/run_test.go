@@ -48,7 +48,7 @@ var tours = map[string]string{
 }
 
 func init() {
-	for _, r := range released.All() {
+	for _, r := range released.Rolling() {
 		tours["from-"+string(r)] = "upgrade-from-" + string(r) + ":failover incremental-backup:restore"
 	}
 }

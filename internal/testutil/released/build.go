@@ -8,8 +8,16 @@ import (
 	"testing"
 )
 
-// All returns the releases, oldest first.
-func All() []Release { return slices.Clone(all) }
+// Rolling returns the releases that upgrade to today's version node by node, oldest first.
+func Rolling() []Release { return slices.Clone(all[slices.Index(all, V1):]) }
+
+// EachRolling is Each for those releases.
+func EachRolling(t *testing.T, f func(*testing.T, Release)) {
+	t.Helper()
+	for _, r := range Rolling() {
+		t.Run(string(r), func(t *testing.T) { f(t, r) })
+	}
+}
 
 const buildScript = `
 	repository=$(git rev-parse --show-toplevel)
@@ -20,7 +28,9 @@ const buildScript = `
 	cd "$1"
 	go mod edit -dropreplace github.com/hashicorp/go-metrics \
 		-require github.com/hashicorp/raft@v1.7.2 -require github.com/hashicorp/go-metrics@v0.5.4
-	CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$2" ./cmd/holdfast`
+	version=$2
+	[ ! -f packaging/VERSION ] || version=$(cat packaging/VERSION)+$2
+	CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$version" ./cmd/holdfast`
 
 // Build builds the release from git history, with today's Raft version, and returns the program.
 // It reuses an earlier build in parent, which it makes readable for every user.

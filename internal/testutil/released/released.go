@@ -24,13 +24,13 @@ type Release string
 const (
 	First  Release = "4d807f9"
 	Second Release = "daba46d"
-	Fourth Release = "117dbc9a"
 	Fifth  Release = "f7e337f"
-	Sixth  Release = "9807386d"
+	// V1 is 1.0, the oldest release whose programs run beside today's.
+	V1 Release = "9807386d"
 )
 
 // all lists the releases, oldest first.
-var all = []Release{First, Second, "17a95f6", Fourth, Fifth, Sixth}
+var all = []Release{First, Second, "17a95f6", "117dbc9a", Fifth, V1}
 
 // Before reports whether r is older than other.
 func (r Release) Before(other Release) bool { return slices.Index(all, r) < slices.Index(all, other) }
@@ -111,18 +111,26 @@ func (r Release) Copy(t testing.TB, name string) string {
 	return filepath.Join(dir, name)
 }
 
-// Keeps fails the test for each line of a file, in any release that has it, that is not in today.
-func Keeps(t testing.TB, name string, today []string) {
+// Keeps fails the test for each line of a file, in 1.0 or a later release, that is not in today.
+// The lists of 1.0 include those of all earlier releases. retired names the lines that were dropped
+// on purpose, as the promises in CONTRIBUTING.md allow.
+func Keeps(t testing.TB, name string, today []string, retired ...string) {
 	t.Helper()
 	Record(t, name, []byte(strings.TrimSpace(strings.Join(slices.Compact(slices.Sorted(slices.Values(today))), "\n"))+"\n"))
 	for _, r := range With(t, name) {
+		if r.Before(V1) {
+			continue
+		}
 		for line := range strings.SplitSeq(strings.TrimSpace(string(r.Read(t, name))), "\n") {
-			if !slices.Contains(today, line) {
-				t.Errorf("%s: %q was released in %s and is gone; add, never rename or remove", name, line, r)
+			if !slices.Contains(today, line) && !slices.Contains(retired, line) {
+				t.Errorf("%s: %q was released in %s and is gone. %s", name, line, r, retireAdvice)
 			}
 		}
 	}
 }
+
+const retireAdvice = "Retire it only if stored data still opens, unchanged or through a tested migration, and a cluster of 1.0 " +
+	"still upgrades node by node. If the manual shows it, users must gain, and the changelog needs the upgrade step."
 
 // Lines returns the lines of one file.
 func (r Release) Lines(t testing.TB, name string) [][]byte {

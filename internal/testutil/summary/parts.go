@@ -81,7 +81,7 @@ var parts = map[string]part{
 		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 	}},
 
@@ -114,7 +114,7 @@ var parts = map[string]part{
 			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
 		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
-		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheSeal UpgradeToTheGate ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
+		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheGate ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 	}},
 
