@@ -65,9 +65,9 @@ var onlyStandard = map[string][]string{
 	"internal/cluster":            {"internal/alarm"},
 	"internal/alarm":              nil,
 	"internal/lab/disk":           nil, // the pure model; its subpackages are adapters
-	"internal/lab/history":        nil,
+	"internal/lab/history":        {"internal/sys/filelock"},
 	"internal/lab/result":         {"internal/sys/atomicfile", "internal/measure/stats", "internal/text/jsonsize"},
-	"internal/measure/stats":      nil,
+	"internal/measure/stats":      {"gonum.org/v1/gonum/mathext"},
 	"internal/lab/check":          {"internal/lab/history"},
 }
 

@@ -11,9 +11,6 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
-
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 )
 
 // FileName is the name of the result within a run folder.
@@ -114,10 +111,7 @@ func withPath(err error, file string) error {
 
 // Decode parses and validates a run.json. It ignores unknown fields, so a schema can gain fields.
 func Decode(data []byte) (*Run, error) {
-	data, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
-	if err != nil {
-		return nil, fmt.Errorf("decode the text: %w", err)
-	}
+	data = bytes.TrimPrefix(data, []byte("\xef\xbb\xbf")) // unicode.BOMOverride would copy a huge file before it is refused
 	if len(bytes.TrimSpace(data)) == 0 {
 		return nil, formatError(data, 0, "the file is empty; the run ended before its first result")
 	}
