@@ -230,10 +230,10 @@ func (m *machine) beginForced() {
 	m.raiseEpoch("forced failover")
 }
 
-// movedOn reports whether the cluster has worked since a was shown. Older clients send no version.
+// movedOn reports whether the cluster has worked since a was shown.
 func (m *machine) movedOn(a Announcement) bool {
 	now := sighting(m.seen, a.Known.Member)
-	return a.Version != 0 && (a.Version != m.cluster.Version || now.Timeline > a.Known.Timeline || now.Timeline == a.Known.Timeline && now.LSN > a.Known.LSN)
+	return a.Version != m.cluster.Version || now.Timeline > a.Known.Timeline || now.Timeline == a.Known.Timeline && now.LSN > a.Known.LSN
 }
 
 // prospect is a member that a forced failover could promote.

@@ -164,7 +164,7 @@ func TestStoppedUpgrade(t *testing.T) {
 		if !from.Before(released.V1) {
 			testenv.SkipNotApplicable(t, "TestRollingUpgrade covers this release")
 		}
-		c := startReleased(t, from)
+		c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, from)})
 		load := c.StartLoad()
 		if from != released.First {
 			c.Primary().MustRun("config", "set", "work_mem=12MB")

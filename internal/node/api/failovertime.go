@@ -22,14 +22,10 @@ type FailoverTime struct {
 
 // replaySeconds returns how long a standby needs for the WAL that it has, or nil if that is unknown.
 func replaySeconds(l *Local) *float64 {
-	p := l.Postgres
-	switch {
-	case l.Replay != nil:
-		return l.Replay.Seconds
-	case p.Running && !p.Primary && p.End <= p.Replayed+TrivialBacklog: // an older agent measures nothing
-		return new(0.0)
+	if l.Replay == nil {
+		return nil
 	}
-	return nil
+	return l.Replay.Seconds
 }
 
 // EstimateFailover sets ExpectedFailover. Any synchronous standby may have the most WAL and win the

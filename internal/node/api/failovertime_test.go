@@ -9,13 +9,10 @@ import (
 
 func TestExpectedFailover(t *testing.T) {
 	timing := cluster.Timing{Suspect: 500 * time.Millisecond, Degrade: 10 * time.Second}
-	older := func(backlog cluster.LSN) *float64 {
-		return replaySeconds(&Local{Postgres: cluster.Postgres{Running: true, Replayed: 100, End: 100 + backlog}})
-	}
 	for want, second := range map[string]*float64{
-		"about 1.2s": older(0),
+		"about 1.2s": new(0.0),
 		"about 41s, of which c replays WAL for 40s":                       new(40.0),
-		"an unknown time: c has WAL to replay, and no speed was measured": older(50 << 20),
+		"an unknown time: c has WAL to replay, and no speed was measured": nil,
 	} {
 		s := Status{FailoverReady: true, K: 1, Members: []Member{{Node: "a", Role: RolePrimary, Answers: true},
 			{Node: "b", InS: true, Answers: true, ReplaySeconds: new(0.15)}, {Node: "c", InS: true, Answers: true, ReplaySeconds: second},

@@ -35,9 +35,6 @@ type Replay struct {
 	CommitDelay float64 `json:"commit_delay_seconds,omitempty"`
 }
 
-// TrivialBacklog is so little WAL that its replay takes no time worth measuring, in bytes.
-const TrivialBacklog = 1 << 20
-
 // Crash is the end of Postgres because a signal killed one of its processes.
 type Crash struct {
 	At   time.Time `json:"at"`

@@ -31,7 +31,7 @@ type Local struct {
 	Lowered      []string             `json:"lowered,omitempty"`         // see Status
 	Unlogged     []string             `json:"unlogged_tables,omitempty"` // see Status
 	Startup      string               `json:"beginning,omitempty"`       // what it does before there is a cluster state to read, in words
-	Replay       *Replay              `json:"replay,omitempty"`          // nil from an older agent
+	Replay       *Replay              `json:"replay,omitempty"`          // nil from a witness
 
 	Busy              bool   `json:"busy,omitempty"`               // it is starting, stopping or rebuilding Postgres
 	Recloning         bool   `json:"recloning,omitempty"`          // it is replacing its data directory
@@ -49,7 +49,7 @@ type Local struct {
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
 
 	Settings SettingsStatus `json:"settings,omitzero"`
-	OwnRules *[]string      `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from an older agent
+	OwnRules *[]string      `json:"own_hba,omitempty"` // postgres.hba in its node.yaml; nil from a witness
 
 	PendingReload       bool     `json:"pending_reload,omitempty"`        // its node.yaml has valid settings or rules that are not in force
 	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply

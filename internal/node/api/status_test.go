@@ -206,6 +206,11 @@ func TestStatus(t *testing.T) {
 	for name, trouble := range troubles {
 		l := calm()
 		trouble(&l)
+		for _, a := range l.answers {
+			if a != nil && a.Postgres.Running && !a.Postgres.Primary && a.Postgres.End <= a.Postgres.Replayed+1<<20 {
+				a.Replay = &Replay{Seconds: new(0.0)} // as its agent reports
+			}
+		}
 		got, err := json.MarshalIndent(Assemble("orders", "b", l.members, l.answers, l.errs), "", "  ")
 		if err != nil {
 			t.Fatal(err)

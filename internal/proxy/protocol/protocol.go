@@ -50,7 +50,7 @@ type Report struct {
 	DirectListen string  `json:"direct_listen,omitempty"`
 	Pooler       *Pooler `json:"pooler,omitempty"`
 
-	Agents []string `json:"agents,omitempty"` // as its proxy.yaml listed them at its start; earlier releases send none
+	Agents []string `json:"agents,omitempty"` // as its proxy.yaml listed them at its start
 
 	Epoch    uint64 `json:"epoch"`
 	Primary  string `json:"primary,omitempty"`
@@ -66,7 +66,7 @@ type Report struct {
 	Leaving bool   `json:"leaving,omitempty"` // the last report of a proxy that shuts down
 }
 
-// BuiltInPooler is the Pooler.Version of a proxy that runs no PgBouncer, as those up to 0.4 do.
+// BuiltInPooler is the Pooler.Version of every proxy.
 const BuiltInPooler = "built-in"
 
 // Pooler describes a proxy's pool.
@@ -74,7 +74,7 @@ type Pooler struct {
 	Version            string `json:"version"`
 	PreparedStatements bool   `json:"prepared_statements"`   // named prepared statements work
 	Isolated           bool   `json:"isolated,omitempty"`    // each client keeps its own session state
-	Disconnects        bool   `json:"disconnects,omitempty"` // the proxy obeys Update.Disconnect
+	Disconnects        bool   `json:"disconnects,omitempty"` // always true; 1.0 waits for no disconnect without it
 
 	ChannelBinding bool `json:"channel_binding,omitempty"` // logins can use SCRAM-SHA-256-PLUS
 }
@@ -114,7 +114,7 @@ type Update struct {
 	Full bool `json:"full,omitempty"`
 	// Transactions has the client addresses of the long transactions on this standby, while its replay is behind.
 	Transactions []string `json:"transactions,omitempty"`
-	// Pools counts the connected proxies that pool, which share max_connections. Earlier releases send none.
+	// Pools counts the connected proxies that pool, which share max_connections.
 	Pools int `json:"pools,omitempty"`
 	// Disconnect is repeated until the proxy has reported it.
 	Disconnect *Disconnect `json:"disconnect,omitempty"`
@@ -126,7 +126,7 @@ type Update struct {
 	WritesFail  string            `json:"writes_fail,omitempty"`  // why clients cannot write although it is open
 	Drain       uint64            `json:"drain,omitempty"`        // not 0 before and during a planned stop
 	ReplayLag   map[string]int64  `json:"replay_lag,omitempty"`   // bytes, by standby; absent if unknown
-	Replayed    map[string]uint64 `json:"replayed,omitempty"`     // LSN, by standby; earlier releases send none
+	Replayed    map[string]uint64 `json:"replayed,omitempty"`     // LSN, by standby
 	Streaming   []string          `json:"streaming,omitempty"`    // standbys that can take new sessions
 	ServerRoots []byte            `json:"server_roots,omitempty"` // PEM; verifies the primary's Postgres
 	Logins      *Logins           `json:"logins,omitempty"`       // for a pooler, when they change

@@ -59,7 +59,7 @@ func (m *ReplayMeter) Estimate() (time.Duration, bool) {
 	switch {
 	case m.At.IsZero():
 		return 0, false
-	case !m.Behind && backlog <= api.TrivialBacklog:
+	case !m.Behind && backlog <= trivialBacklog:
 		return 0, true
 	case m.bytes < 1 || m.Stalled() || !m.Behind && backlog > m.bytes: // one that kept up shows only a lower bound of its rate
 		return 0, false
@@ -147,6 +147,9 @@ func (ob *State) ReplayStatus(commitDelay time.Duration) *api.Replay {
 	}
 	return r
 }
+
+// trivialBacklog is so little WAL that its replay takes no time worth measuring, in bytes.
+const trivialBacklog = 1 << 20
 
 // heldReplayRate is assumed for WAL that a query holds up, whose rate cannot be measured. It is
 // in bytes a second, and low enough for replay that reads most pages from disk.
