@@ -3,17 +3,17 @@ package restore
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/config"
 )
 
 var (
 	relativeTime = regexp.MustCompile(`^(?:-(.+)|(.+) ago)$`)
-	durationPart = regexp.MustCompile(`^ ?(\d{1,6}(?:\.\d+)?|an? ) ?([a-z]+)`)
+	article      = regexp.MustCompile(`\ban? `) // "an hour"
 	absoluteTime = regexp.MustCompile(`(?i)^(today|yesterday|\d{4}[-/]\d\d?[-/]\d\d?)?(?:(?:^|[ t_]| at )(\d\d?:\d\d)(:\d\d(?:[.,]\d+)?)?(?: ?([ap]m)\b)?)? ?([a-z+-].*)?$`)
 	bareHour     = regexp.MustCompile(`(?i)((?:^| )\d\d?)( ?[ap]m\b)`)
 	zoneOffset   = regexp.MustCompile(`^([+-])(\d\d?)(?::?([0-5]\d))?(?: [A-Z]{3,5})?$`)
@@ -29,7 +29,7 @@ func ParseTime(text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(text), " ")
 	invalid := fmt.Errorf(`invalid time %q: write it like "2026-03-01 14:30:00", "14:30 UTC" or "10 minutes ago"`, text)
 	if m := relativeTime.FindStringSubmatch(strings.ToLower(text)); m != nil {
-		if d, ok := parseDuration(m[1] + m[2]); ok {
+		if d, err := config.ParseDuration(article.ReplaceAllString(m[1]+m[2], "1")); err == nil {
 			return now.Add(-d), nil
 		}
 		return time.Time{}, invalid
@@ -128,37 +128,4 @@ var zoneAbbreviations = map[string]string{
 	"NST": "-03:30", "NDT": "-02:30", "AST": "-04:00", "ADT": "-03:00", "EST": "-05:00", "EDT": "-04:00", "MST": "-07:00", "MDT": "-06:00",
 	"PST": "-08:00", "PDT": "-07:00", "AKST": "-09:00", "AKDT": "-08:00", "HST": "-10:00", "HDT": "-09:00", "SST": "-11:00",
 	"CST": "-06:00 -05:00 +08:00", "CDT": "-05:00 -04:00", "IST": "+01:00 +02:00 +05:30",
-}
-
-var durationUnits = map[time.Duration][]string{
-	time.Second:        {"s", "sec", "secs", "second", "seconds"},
-	time.Minute:        {"m", "min", "mins", "minute", "minutes"},
-	time.Hour:          {"h", "hr", "hrs", "hour", "hours"},
-	24 * time.Hour:     {"d", "day", "days"},
-	7 * 24 * time.Hour: {"w", "week", "weeks"},
-}
-
-func parseDuration(text string) (time.Duration, bool) {
-	var total float64
-	for text != "" {
-		m := durationPart.FindStringSubmatch(text)
-		if m == nil {
-			return 0, false
-		}
-		count, err := strconv.ParseFloat(m[1], 64)
-		if err != nil { // "a" or "an"
-			count = 1
-		}
-		var unit time.Duration
-		for d, names := range durationUnits {
-			if slices.Contains(names, m[2]) {
-				unit = d
-			}
-		}
-		if unit == 0 {
-			return 0, false
-		}
-		total, text = total+count*float64(unit), text[len(m[0]):]
-	}
-	return time.Duration(total), total < math.MaxInt64
 }
