@@ -17,11 +17,10 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
@@ -156,7 +155,7 @@ func (s Store) reservePort(ctx context.Context, b *Branch) error {
 		return err
 	}
 	defer lock.Close()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
+	if err := filelock.Wait(lock); err != nil {
 		return err
 	}
 	others, err := s.List(ctx)
@@ -252,15 +251,9 @@ func (s Store) Drop(ctx context.Context, name string) error {
 
 // lockBranch keeps other commands from a branch's directory until the result is closed.
 func lockBranch(dir string) (*os.File, error) {
-	lock, err := os.Open(dir)
-	if err != nil {
-		return nil, err
-	}
-	if err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+	lock, err := filelock.TryDir(dir)
+	if errors.Is(err, filelock.ErrLocked) {
 		err = fmt.Errorf("branch %s %w: wait for that command, or interrupt it", filepath.Base(dir), ErrBusy)
 	}
-	if err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return lock, nil
+	return lock, err
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 )
 
 // Errors for a directory that cannot take the restore, and for invalid options.
@@ -129,7 +130,7 @@ func (d *destination) take(reuse bool) (err error) {
 	if d.lock, err = d.Open("."); err != nil {
 		return err
 	}
-	if errors.Is(unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) {
+	if errors.Is(filelock.Try(d.lock), filelock.ErrLocked) {
 		return fmt.Errorf("%s %w: another restore is running there", d.Name(), ErrNotEmpty)
 	}
 	d.resumed = reuse && exists(d.Name(), workDir)
