@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -244,7 +243,6 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		if !req.Incremental {
 			b.FullBecause = "there is no sound backup to build on"
 		}
-		b.FullBecause = cmp.Or(b.FullBecause, string(out.Node)+" runs an earlier version of holdfast")
 		sc.service.Log.Info("took a full backup in place of an incremental one", "backup", b.ID, "reason", b.FullBecause)
 	}
 	sc.report(alarm.BackupFailed, nil)
