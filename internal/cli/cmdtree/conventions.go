@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // applyConventions gives cmd and its subcommands the same help layout and the same errors.
@@ -58,7 +59,7 @@ func wrapExamples(text string) string {
 			for j := 1; j < len(parts); j++ {
 				parts[j] = strings.TrimSpace(parts[j])
 			}
-			lines[i] = strings.Join(command.Fill(parts, command.HelpWidth-2, "    "), " \\\n")
+			lines[i] = strings.Join(termtext.Fill(parts, command.HelpWidth-2, "    "), " \\\n")
 		}
 	}
 	return strings.Join(lines, "\n")
@@ -117,7 +118,7 @@ func flagHelp(cmd *cobra.Command, full bool, omit ...string) string {
 		}
 		words := []string{"  " + title + ":"}
 		sections[title].VisitAll(func(f *pflag.Flag) { words = append(words, "--"+f.Name) })
-		text += strings.Join(command.Fill(words, command.HelpWidth, "    "), "\n") + "\n"
+		text += strings.Join(termtext.Fill(words, command.HelpWidth, "    "), "\n") + "\n"
 	}
 	return strings.TrimRight(text, "\n")
 }

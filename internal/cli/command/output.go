@@ -5,6 +5,8 @@ import (
 	"io"
 	"regexp"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
 // PrintResult prints value as JSON, or through text.
@@ -34,20 +36,6 @@ func PrintJSON[T any](w io.Writer, value T) error {
 
 const HelpWidth = 100
 
-// Fill joins words into lines of at most width columns. Later lines start with indent.
-func Fill(words []string, width int, indent string) (lines []string) {
-	for _, word := range words {
-		if last := len(lines) - 1; last < 0 {
-			lines = append(lines, word)
-		} else if len(lines[last])+1+len(word) > width {
-			lines = append(lines, indent+word)
-		} else {
-			lines[last] += " " + word
-		}
-	}
-	return lines
-}
-
 var (
 	prose     = regexp.MustCompile(`(?m)^\S.*(\n\S.*)*`)
 	proseWord = regexp.MustCompile("(`[^`]*`|\\S)+")
@@ -59,7 +47,7 @@ func WrapParagraphs(text string) string {
 		if Widest(paragraph) <= HelpWidth {
 			return paragraph
 		}
-		return strings.Join(Fill(proseWord.FindAllString(strings.ReplaceAll(paragraph, "\n", " "), -1), HelpWidth, ""), "\n")
+		return strings.Join(termtext.Fill(proseWord.FindAllString(strings.ReplaceAll(paragraph, "\n", " "), -1), HelpWidth, ""), "\n")
 	})
 }
 

@@ -3,7 +3,6 @@
 package datacmd
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -79,9 +78,6 @@ func newBackupCreateCmd(env command.Env) *cobra.Command {
 			done()
 			if err != nil {
 				return command.InfraError(err)
-			}
-			if b := out.Backup; incremental && !b.Incremental() {
-				b.FullBecause = cmp.Or(b.FullBecause, "a member runs an earlier version of holdfast")
 			}
 			return command.PrintResult(env, asJSON, CreatedBackup{*out.Backup, out.Node}, func(w io.Writer, b CreatedBackup) { b.print(w, s.Archive.URL) })
 		},

@@ -36,9 +36,8 @@ func newCheckKubernetesCmd(env command.Env) *cobra.Command {
 		asJSON  bool
 	)
 	cmd := &cobra.Command{
-		Use:     "kubernetes",
-		Aliases: []string{"k8s"},
-		Short:   "Check Postgres and SQLite databases, their storage and their backups",
+		Use:   "kubernetes",
+		Short: "Check Postgres and SQLite databases, their storage and their backups",
 		Long: `Check a live cluster or manifests for settings that lose data or delay a failover.
 The report lists each database as checked or not checked: CloudNativePG, other operators, plain
 workloads, Litestream and Helm releases. Each finding names the object, the consequence and the fix.

@@ -76,7 +76,7 @@ func (c proxyChoice) proxiesOf(ctx context.Context, env command.Env, file *confi
 	fmt.Fprintln(env.Stderr, "Warning: the agents list no proxy with this file on this host, so the strings follow the file and not the proxy's flags.")
 	p := protocol.Proxy{Connected: true, Report: protocol.Report{Host: host, Listen: file.Listen, ReadListen: file.ReadListen, DirectListen: file.DirectListen}}
 	if file.Pool || c.pool {
-		p.Pooler = &protocol.Pooler{} // it may be of an earlier release
+		p.Pooler = &protocol.Pooler{} // its flags are unknown
 	}
 	return []protocol.Proxy{p}
 }

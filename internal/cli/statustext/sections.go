@@ -13,7 +13,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -125,9 +124,7 @@ func ProxyTable(s api.Status, now time.Time) string {
 	for _, p := range s.Proxies {
 		pool, sessions, waiting, state := "", fmt.Sprint(p.Sessions), fmt.Sprint(p.Waiting), "routing to "+p.Primary
 		if p.Pooler != nil {
-			if pool = p.Pooler.Version; pool != protocol.BuiltInPooler {
-				pool = "PgBouncer " + pool
-			}
+			pool = p.Pooler.Version
 			if !p.Pooler.Isolated {
 				pool += ", shared"
 			}
