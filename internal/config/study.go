@@ -3,6 +3,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -167,9 +168,7 @@ func (s *Study) Unused(i int, used []string) error {
 }
 
 func (s *Study) defaults() {
-	if s.Place == "" {
-		s.Place = "local"
-	}
+	s.Place = cmp.Or(s.Place, "local")
 	for i := range s.Setups {
 		p := &s.Setups[i]
 		setDefault(&p.Disk, "local-nvme")

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/catalog"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -63,10 +64,8 @@ func closeSite(ctx context.Context, site place.Site) error {
 
 func (r *Runner) limitCost(ctx context.Context, meter place.Meter, stop context.CancelCauseFunc) {
 	for !meter.Cost(r.Now().Add(costMargin)).Exceeds(r.MaxCost) {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Second) {
 			return
-		case <-time.After(time.Second):
 		}
 	}
 	stop(ErrMaxCost)

@@ -72,8 +72,7 @@ func doStep(ctx context.Context, dir string, s Step, d time.Duration) (StepResul
 	if err == nil {
 		err = w.run(ctx, d, rec)
 	}
-	var no refused
-	if errors.As(err, &no) {
+	if no, ok := errors.AsType[refused](err); ok {
 		return StepResult{Step: s, Skipped: no.why}, nil
 	}
 	if err != nil {

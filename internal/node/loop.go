@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // eventLoop is the core's only goroutine. Nothing in it waits for a disk or the network.
@@ -172,7 +173,7 @@ func (l *eventLoop) viewChanged(before, v cluster.View) {
 		l.archive.backups.Wake()
 	}
 	if orchestrator.LeadershipOf(v, l.Self) != orchestrator.LeadershipOf(before, l.Self) {
-		wake(l.roleWake)
+		wait.Signal(l.roleWake)
 	}
 	l.host.observeRole(l.obs.Latest())
 	l.proxies.observe(l.obs.Latest())
@@ -311,14 +312,6 @@ func (l *eventLoop) checkZones(v cluster.View) {
 		text = "no synchronous standby in another zone: new commits would not survive the loss of the primary's zone"
 	}
 	l.Alarms.Set(alarm.ZoneDegraded, text)
-}
-
-// wake signals a channel with a buffer of one and never blocks.
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // soundDirectory returns the data directory that has run until now, unless it has known damage.

@@ -30,10 +30,7 @@ func (r *rebuilds) done(ctx context.Context, id uint64, took time.Duration, err 
 	if err == nil {
 		return
 	}
-	select {
-	case <-time.After(4 * r.Timing.Retry):
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, 4*r.Timing.Retry)
 }
 
 // copies reports what the heartbeats say about the other members' data.

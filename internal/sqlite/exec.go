@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -92,12 +93,7 @@ func Exec(ctx context.Context, path string, cmd *exec.Cmd, signals <-chan os.Sig
 }
 
 func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
+	return wait.Received(c)
 }
 
 func connectExec(ctx context.Context, path string) (net.Conn, error) {

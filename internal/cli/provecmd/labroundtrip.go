@@ -1,6 +1,7 @@
 package provecmd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -91,9 +92,7 @@ func roundTrips(ctx context.Context, env command.Env) error {
 		if err != nil {
 			return command.WithCode(command.ExitUsage, fmt.Errorf("read the dsn: %w", err))
 		}
-		if pg.ConnectTimeout == 0 {
-			pg.ConnectTimeout = 5 * time.Second
-		}
+		pg.ConnectTimeout = cmp.Or(pg.ConnectTimeout, 5*time.Second)
 		r, err := measure.SelectOne(ctx, pg, opts)
 		if err != nil {
 			return command.InfraError(err)

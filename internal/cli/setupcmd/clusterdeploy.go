@@ -2,7 +2,6 @@ package setupcmd
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -135,10 +134,7 @@ func (o clusterDeploy) run(ctx context.Context, env command.Env) (err error) {
 	case err != nil:
 		return command.InfraError(err)
 	case o.asJSON:
-		enc := json.NewEncoder(env.Stdout)
-		enc.SetIndent("", "  ")
-		enc.SetEscapeHTML(false)
-		return enc.Encode(report)
+		return command.PrintJSON(env.Stdout, report)
 	}
 	_, err = fmt.Fprint(env.Stdout, report.text(o.dryRun))
 	return err

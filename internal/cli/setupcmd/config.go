@@ -148,9 +148,7 @@ func newConfigShowCmd(env command.Env) *cobra.Command {
 				if b, err = yaml.YAMLToJSON(b); err == nil {
 					var v any
 					if err = json.Unmarshal(b, &v); err == nil {
-						enc := json.NewEncoder(env.Stdout)
-						enc.SetIndent("", "  ")
-						return enc.Encode(v)
+						return command.PrintJSON(env.Stdout, v)
 					}
 				}
 			}

@@ -5,7 +5,6 @@ package setupcmd
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -89,9 +88,7 @@ func newConfigListCmd(env command.Env) *cobra.Command {
 				return err
 			}
 			if asJSON {
-				enc := json.NewEncoder(env.Stdout)
-				enc.SetIndent("", "  ")
-				return enc.Encode(r.SettingsList)
+				return command.PrintJSON(env.Stdout, r.SettingsList)
 			}
 			_, err = fmt.Fprint(env.Stdout, statustext.Settings(r.SettingsList))
 			return err

@@ -3,7 +3,7 @@
 package setupcmd
 
 import (
-	"encoding/json"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -51,9 +51,7 @@ func newDSNCmd(env command.Env) *cobra.Command {
 			if modes := []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}; !slices.Contains(modes, o.SSLMode) {
 				return fmt.Errorf("--sslmode %s: use one of %s", o.SSLMode, strings.Join(modes, ", "))
 			}
-			if o.Database == "" {
-				o.Database = o.User
-			}
+			o.Database = cmp.Or(o.Database, o.User)
 			proxy.read = o.Replica
 			wantsProxy := proxy.address != "" || proxy.pool || proxy.direct
 			if proxy.address == "" && (wantsProxy || dsn.Form(form) == dsn.Node) {
@@ -185,10 +183,7 @@ func printDSN(env command.Env, form string, o dsn.Options, asJSON bool) error {
 	}
 	switch {
 	case asJSON:
-		enc := json.NewEncoder(env.Stdout)
-		enc.SetIndent("", "  ")
-		enc.SetEscapeHTML(false)
-		return enc.Encode(all)
+		return command.PrintJSON(env.Stdout, all)
 	case form != "":
 		if hint := dsn.Hint(forms[0], o); hint != "" {
 			fmt.Fprintf(env.Stderr, "Note: %s.\n", hint)

@@ -136,9 +136,7 @@ func newProxyListCmd(env command.Env) *cobra.Command {
 				return err
 			}
 			if asJSON {
-				enc := json.NewEncoder(env.Stdout)
-				enc.SetIndent("", "  ")
-				return enc.Encode(struct {
+				return command.PrintJSON(env.Stdout, struct {
 					Credentials []api.ProxyCredential `json:"credentials"`
 					Proxies     []protocol.Proxy      `json:"proxies"`
 				}{append([]api.ProxyCredential{}, r.Credentials...), append([]protocol.Proxy{}, s.Proxies...)})

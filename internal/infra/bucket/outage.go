@@ -14,6 +14,8 @@ import (
 
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/smithy-go"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Outage describes a request that is waiting for the store to come back.
@@ -93,10 +95,8 @@ func persist[T any](ctx context.Context, explain func(error) error, request func
 			return out, fmt.Errorf("%w (gave up after %s)", explain(err), waited.Round(time.Second))
 		}
 		p.notify(Outage{explain(err), waited, limit})
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, min(limit-waited, 2*time.Second, 100*time.Millisecond+waited/8)) {
 			return out, errors.Join(ctx.Err(), explain(err))
-		case <-time.After(min(limit-waited, 2*time.Second, 100*time.Millisecond+waited/8)):
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (n *Notifier) Tell(f Fault, keep bool) {
 	n.events = slices.DeleteFunc(n.events, func(e event) bool { return e.Kind == f.Kind && e.keep == keep })
 	n.events = append(n.events, event{f, time.Now(), keep, eventSightings})
 	if keep {
-		signal(n.changed)
+		wait.Signal(n.changed)
 	}
 }
 
@@ -78,7 +78,7 @@ func (n *Notifier) sightEvents() (all []Fault) {
 			e.left--
 			all = append(all, e.Fault)
 		} else if n.tracker.episodes[e.Key] == nil {
-			signal(n.changed)
+			wait.Signal(n.changed)
 			continue
 		}
 		open = append(open, e)

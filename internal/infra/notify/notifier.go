@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Options connect a Notifier to its host.
@@ -109,27 +110,20 @@ func New(o Options, s Settings) *Notifier {
 	return n
 }
 
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // Configure replaces the settings. A new receiver is told of the faults that last.
 func (n *Notifier) Configure(s Settings) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if s.Enabled() && !n.settings.Enabled() {
 		n.since = time.Now()
-		signal(n.changed)
+		wait.Signal(n.changed)
 	}
 	n.tracker.inherit(n.settings.Receivers(), s.Receivers())
 	n.settings, n.tracker.repeat = s, s.repeat()
 	maps.DeleteFunc(n.failures, func(to Receiver, _ Failure) bool { return !slices.Contains(s.Receivers(), to) })
 	maps.DeleteFunc(n.tracker.dueSince, func(k recordKey, _ time.Time) bool { return !slices.Contains(s.Receivers(), k.to) })
 	n.reportFailures()
-	signal(n.configured)
+	wait.Signal(n.configured)
 }
 
 // Since returns when notifications were turned on, also before a restart. It is zero if an earlier release did that.
@@ -213,7 +207,7 @@ func (n *Notifier) step(ctx context.Context, now time.Time, o Observation) {
 	}
 	if n.tracker.learned { // or after a restart, this host would repeat what another has told
 		n.tracker.learned = false
-		signal(n.changed)
+		wait.Signal(n.changed)
 	}
 	for _, to := range s.Receivers() {
 		notices := n.tracker.due(to)
@@ -250,7 +244,7 @@ func (n *Notifier) deliver(ctx context.Context, now time.Time, to Receiver, noti
 func (n *Notifier) recordOutcome(to Receiver, err error) {
 	f, failed := n.failures[to]
 	if to.Channel != ByPing || failed != (err != nil) {
-		signal(n.changed)
+		wait.Signal(n.changed)
 	}
 	delete(n.failures, to)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Host is a server. Commands run on it as root, through sudo if the login is another user.
@@ -161,10 +162,7 @@ func (h Host) Wait(ctx context.Context) error {
 			return err
 		}
 		last = err
-		select {
-		case <-ctx.Done():
-		case <-time.After(500 * time.Millisecond):
-		}
+		wait.Sleep(ctx, 500*time.Millisecond)
 	}
 }
 

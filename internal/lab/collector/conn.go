@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/driver/frame"
 	"github.com/holdfast-db/holdfast/internal/lab/history"
 	"github.com/holdfast-db/holdfast/internal/sys/sockopt"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -222,10 +223,7 @@ func (cn *conn) batch() error {
 		c.notify()
 	}
 	if len(c.pending) >= wakeAt {
-		select {
-		case c.wake <- struct{}{}:
-		default:
-		}
+		wait.Signal(c.wake)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -86,10 +87,8 @@ func (c *connection) get(ctx context.Context) (*rpc.Client, error) {
 		case time.Since(began) > c.patience:
 			return nil, fmt.Errorf("no connection to the client host for %s: %w", c.patience, err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return nil, context.Cause(ctx)
-		case <-time.After(pause):
 		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Serve is the runner process that Relay starts. It cancels the job and returns when the
@@ -56,10 +58,8 @@ func ProgramDir(dir string) string { return filepath.Join(dir, "programs") }
 
 func watch(ctx context.Context, folder string, link *Link) error {
 	for {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Second) {
 			return nil
-		case <-time.After(time.Second):
 		}
 		if _, err := os.Stat(folder); err != nil {
 			return err

@@ -8,6 +8,7 @@
 package disk
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -104,12 +105,8 @@ type Dropped struct {
 // Open reads the image, or formats it if it is empty. The disk is off.
 func Open(img Image, o Options) (*Disk, error) {
 	d := &Disk{img: img, profile: o.Profile, rng: rand.New(rand.NewPCG(o.Seed, 0x9e3779b97f4a7c15))}
-	if o.Policy == "" {
-		o.Policy = LoseAll
-	}
-	if o.DirtyLimit == 0 {
-		o.DirtyLimit = DefaultDirtyLimit
-	}
+	o.Policy = cmp.Or(o.Policy, LoseAll)
+	o.DirtyLimit = cmp.Or(o.DirtyLimit, DefaultDirtyLimit)
 	d.policy.Store(o.Policy)
 	d.SetDirtyLimit(o.DirtyLimit)
 	d.SetSpace(o.Space)

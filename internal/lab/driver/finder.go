@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // finder knows which target can be written to. While none is known, and while
@@ -147,10 +149,7 @@ func (f *finder) lost(target int, gen uint64, why error) {
 		f.spare = nil
 	}
 	f.told = f.now()
-	select {
-	case f.kick <- struct{}{}:
-	default:
-	}
+	wait.Signal(f.kick)
 }
 
 // search probes as long as ctx lasts, whenever there is a need.
@@ -286,10 +285,7 @@ func (f *finder) probe(ctx context.Context, target int) {
 		if s != nil {
 			s.close()
 		}
-		select {
-		case f.answer <- struct{}{}:
-		default:
-		}
+		wait.Signal(f.answer)
 		return
 	}
 	if f.current >= 0 && !f.needed(target) {
@@ -318,10 +314,7 @@ func (f *finder) probe(ctx context.Context, target int) {
 	close(f.changed)
 	f.changed = make(chan struct{})
 	f.mu.Unlock()
-	select {
-	case f.kick <- struct{}{}:
-	default:
-	}
+	wait.Signal(f.kick)
 	text := "writable: " + f.targets[target]
 	if before >= 0 && before != target {
 		text += fmt.Sprintf(" (before: %s)", f.targets[before])

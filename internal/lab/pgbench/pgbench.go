@@ -9,6 +9,7 @@
 package pgbench
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -58,15 +59,9 @@ func (c Config) withDefaults() Config {
 	}
 	c.Clients = max(c.Clients, 1)
 	c.Jobs = min(max(c.Jobs, 1), c.Clients)
-	if c.Protocol == "" {
-		c.Protocol = "simple"
-	}
-	if c.MinTransactions == 0 {
-		c.MinTransactions = 100
-	}
-	if c.StallLimit == 0 {
-		c.StallLimit = time.Second
-	}
+	c.Protocol = cmp.Or(c.Protocol, "simple")
+	c.MinTransactions = cmp.Or(c.MinTransactions, 100)
+	c.StallLimit = cmp.Or(c.StallLimit, time.Second)
 	return c
 }
 

@@ -99,16 +99,6 @@ func Figures() []Figure {
 	return slices.Concat(postgres(), kubernetes(), drbd(), sqlite(), storage())
 }
 
-// Find returns the first figure for a metric of the given cell.
-func Find(setup, experiment, metric string, params Params) (Figure, bool) {
-	for _, f := range Figures() {
-		if f.Metric == metric && f.Match.Matches(setup, experiment, func(name string) string { return params[name] }) {
-			return f, true
-		}
-	}
-	return Figure{}, false
-}
-
 const (
 	localDisk = "local-nvme"
 	volume    = "cloud-volume"

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -59,12 +60,8 @@ func (a *assessor) covering(subject string) *hazard {
 
 // report records a hazard. Callers report causes before their effects, so that each subject appears once.
 func (a *assessor) report(h hazard) {
-	if h.name == "" {
-		h.name = h.cause
-	}
-	if h.level == "" {
-		h.level = Warning
-	}
+	h.name = cmp.Or(h.name, h.cause)
+	h.level = cmp.Or(h.level, Warning)
 	h.sessions = h.sessions[:min(len(h.sessions), sessionsShown)]
 	if len(h.subjects) > 0 {
 		if first := a.covering(h.subjects[0]); first != nil {

@@ -180,8 +180,7 @@ func connectError(cfg *pgx.ConnConfig, err error) *ConnectError {
 }
 
 func explain(cfg *pgx.ConnConfig, err error) (what Failure, say string) {
-	var pe *pgconn.PgError
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return explainRefusal(cfg, pe)
 	}
 	var parse *pgconn.ParseConfigError
@@ -195,8 +194,7 @@ func explain(cfg *pgx.ConnConfig, err error) (what Failure, say string) {
 	case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EHOSTUNREACH):
 		return Unreachable, "no route to host"
 	}
-	var dns *net.DNSError
-	if errors.As(err, &dns) {
+	if dns, ok := errors.AsType[*net.DNSError](err); ok {
 		return Unreachable, fmt.Sprintf("the name %q does not resolve", dns.Name)
 	}
 	return Unreachable, lastLine(redact(err.Error(), ""))

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,15 +56,11 @@ func ParseDSN(dsn, application string, getenv func(string) string) (cfg *pgx.Con
 		delete(cfg.RuntimeParams, k)
 	}
 	if cfg.RuntimeParams["application_name"] == "" {
-		if name == "" {
-			name = application
-		}
+		name = cmp.Or(name, application)
 		cfg.RuntimeParams["application_name"] = name
 	}
 	cfg.RuntimeParams["client_encoding"] = "UTF8" // the simple protocol of pgx needs it, whatever the database's is
-	if cfg.ConnectTimeout == 0 {
-		cfg.ConnectTimeout = 10 * time.Second
-	}
+	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, 10*time.Second)
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	return cfg, warnings, nil
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // probe is one reading of the statistics. It asks for whole rows as JSON, so
@@ -127,8 +129,7 @@ func (s *session) statementColumns(ctx context.Context, schema string) ([]string
 
 // ignoreRefusal keeps only errors after which the connection is of no use.
 func ignoreRefusal(err error) error {
-	var pe *pgconn.PgError
-	if errors.As(err, &pe) && cmp.Or(pe.SeverityUnlocalized, pe.Severity) == "ERROR" {
+	if pe, ok := errors.AsType[*pgconn.PgError](err); ok && cmp.Or(pe.SeverityUnlocalized, pe.Severity) == "ERROR" {
 		return nil
 	}
 	return err
@@ -136,8 +137,7 @@ func ignoreRefusal(err error) error {
 
 // tookTooLong says whether the server ended a statement for the time it took.
 func tookTooLong(err error) bool {
-	var pe *pgconn.PgError
-	return errors.As(err, &pe) && pe.Code == "57014"
+	return pgsession.SQLState(err) == "57014"
 }
 
 func (s *session) strings(ctx context.Context, sql string) ([]string, error) {

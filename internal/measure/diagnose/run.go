@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,12 +57,8 @@ func Collect(ctx context.Context, opts Options) (Evidence, error) {
 	if opts.Interval <= 0 {
 		opts.Interval = 50 * time.Millisecond
 	}
-	if opts.share == 0 {
-		opts.share = costShare
-	}
-	if opts.deadline == 0 {
-		opts.deadline = queryDeadline
-	}
+	opts.share = cmp.Or(opts.share, costShare)
+	opts.deadline = cmp.Or(opts.deadline, queryDeadline)
 	if opts.Getenv == nil {
 		opts.Getenv = func(string) string { return "" }
 	}

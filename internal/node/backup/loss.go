@@ -39,7 +39,7 @@ func lossTime(l *api.ArchiveLoss) time.Time {
 func (t *term) noteLoss(text string, repaired bool) {
 	if text != "" {
 		t.share(func(x *api.SharedArchiveStatus) {
-			x.LastLoss = nextLoss(x.LastLoss, api.ArchiveLoss{time.Now(), text, repaired})
+			x.LastLoss = nextLoss(x.LastLoss, api.ArchiveLoss{At: time.Now(), Text: text, Repaired: repaired})
 		})
 	}
 }

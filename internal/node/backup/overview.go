@@ -12,11 +12,11 @@ const maxListed = 60
 func overviewOf(c *archive.Catalog) *api.BackupOverview {
 	o := &api.BackupOverview{}
 	for _, r := range c.Ranges() {
-		o.Ranges = append(o.Ranges, api.RestorableSpan{r.From, r.To})
+		o.Ranges = append(o.Ranges, api.RestorableSpan{From: r.From, To: r.To})
 	}
 	for _, b := range c.Backups[max(0, len(c.Backups)-maxListed):] {
 		v := b.Verification
-		o.Backups = append(o.Backups, api.ListedBackup{b.ID, b.EndTime, c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), v != nil && v.OK})
+		o.Backups = append(o.Backups, api.ListedBackup{ID: b.ID, Finished: b.EndTime, Restorable: c.Restorable(b) && b.Doubt() == "" && (v == nil || v.OK), Verified: v != nil && v.OK})
 	}
 	return o
 }

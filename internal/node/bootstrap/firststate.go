@@ -39,10 +39,8 @@ func (b *Bootstrapper) ensureInitialState(ctx context.Context) (cluster.Incarnat
 			}
 			b.proc.Log.Info("cannot write the initial cluster state yet", "error", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return 0, context.Cause(ctx)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // The promise is the minimum epoch: a standby that was detached for an election follows no older
@@ -49,7 +50,7 @@ func openPromise(dir string) (_ *promises, found bool, err error) {
 			_ = f.Close()
 			return nil, false, fmt.Errorf("allocate the epoch file: %w", err)
 		}
-		if err := errors.Join(f.Sync(), syncDir(dir)); err != nil {
+		if err := errors.Join(f.Sync(), atomicfile.SyncDir(dir)); err != nil {
 			_ = f.Close()
 			return nil, false, fmt.Errorf("flush the epoch file: %w", err)
 		}
@@ -76,12 +77,3 @@ func (p *promises) save(e cluster.Epoch) error {
 }
 
 func (p *promises) close() error { return p.f.Close() }
-
-// syncDir makes the names in a directory durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -76,10 +77,8 @@ func (m *Monitor) Run(ctx context.Context) {
 		if m.MeasureSavedWAL != nil {
 			m.savedWAL.Store(new(m.MeasureSavedWAL()))
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/rolehook"
 	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // The messages from the agent to the guard.
@@ -80,10 +81,8 @@ func Run(ctx context.Context, o process.Options, input io.Reader) error {
 				return err
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return nil
-		case <-time.After(pollInterval):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // JoinRequest asks a member to add the sender, or to update its entry.
@@ -42,10 +43,8 @@ func (s *Syncer) Join(ctx context.Context, d cluster.Disk) error {
 			s.proc.Options.Notify("STATUS=waiting to join the cluster")
 			s.obs.SetStartup(text)
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, Interval) {
 			return context.Cause(ctx)
-		case <-time.After(Interval):
 		}
 	}
 	return nil

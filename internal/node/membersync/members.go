@@ -42,10 +42,7 @@ func New(p *process.Process, obs *observe.Observations, state *store.Store, clie
 
 // Wake signals that the member list may have changed. It never blocks.
 func (s *Syncer) Wake() {
-	select {
-	case s.changed <- struct{}{}:
-	default:
-	}
+	wait.Signal(s.changed)
 }
 
 // Woken receives the signals of Wake. Only a bootstrap may use it, before Run starts.

@@ -185,10 +185,7 @@ func (s *Service) Configure(c config.PageCheckPolicy) {
 
 // Wake reports that State may have changed. It never blocks.
 func (s *Service) Wake() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	wait.Signal(s.wake)
 }
 
 // Suspect asks for a check soon, because something failed in a way that damage would explain.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -83,13 +84,6 @@ func New(source Source, conf *tls.Config, log *slog.Logger) *Hub {
 	return &Hub{source: source, tls: conf, log: log, changed: make(chan struct{}), proxies: map[string]*entry{},
 		draining: make(chan struct{}, 1), wakeLogins: make(chan struct{}, 1), reported: make(chan struct{}, 1),
 		drains: uint64(time.Now().UnixMilli())} // so that no drain of another agent has the same ID
-}
-
-func wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // Changed makes the hub send an update now. It never blocks.
@@ -162,7 +156,7 @@ func (h *Hub) register(name string, r protocol.Report) *entry {
 	e := h.proxies[key]
 	e.Proxy = p
 	e.conns++
-	wake(h.wakeLogins)
+	wait.Signal(h.wakeLogins)
 	return e
 }
 
@@ -175,14 +169,14 @@ func (h *Hub) unregister(e *entry, revoked bool) {
 		revoked = revoked || other != e && other.conns > 0 && other.Label() == e.Label()
 	}
 	e.Leaving = e.Leaving || revoked
-	wake(h.reported)
+	wait.Signal(h.reported)
 }
 
 func (h *Hub) record(e *entry, r protocol.Report) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	e.Report, e.LastSeen = r, time.Now()
-	wake(h.reported)
+	wait.Signal(h.reported)
 }
 
 // Drain makes the proxies hold new connections, and waits up to drainTimeout until their poolers have

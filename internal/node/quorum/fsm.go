@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // machine is the state machine behind the log: the present value, and the
@@ -47,10 +49,7 @@ func (m *machine) movedTo(index uint64) {
 	m.index = index
 	close(m.moved)
 	m.moved = make(chan struct{})
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
+	wait.Signal(m.changed)
 }
 
 func (m *machine) now() (Value, uint64) {

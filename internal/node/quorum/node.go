@@ -278,10 +278,7 @@ func (n *Node) forwardLeadership() {
 			}
 			n.leads <- l
 			n.setTimeout(l)
-			select {
-			case n.roleChanged <- struct{}{}:
-			default:
-			}
+			wait.Signal(n.roleChanged)
 		case <-n.closing.Done():
 			return
 		}

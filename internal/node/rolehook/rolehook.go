@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Role is the value of HOLDFAST_ROLE.
@@ -89,10 +90,7 @@ func (r *Runner) Failures() int {
 }
 
 func (r *Runner) schedule() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	wait.Signal(r.wake)
 }
 
 // Run runs hooks until ctx ends. On a primary it then returns at once, because a slow agent

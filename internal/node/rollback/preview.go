@@ -84,7 +84,7 @@ func (c *memberCopy) openPreview(ctx context.Context, own *api.RestoredCopy) (th
 	for ; !c.server.Exited(); wait.Sleep(ctx, 50*time.Millisecond) {
 		atEnd := c.replayed.Load()
 		then, err = c.connectAtEnd(ctx, own.Stop)
-		if atEnd && session.SQLState(err) == session.CannotConnectNow {
+		if atEnd && pgsession.SQLState(err) == session.CannotConnectNow {
 			return nil, errRefusesLogins
 		}
 		if err == nil || ctx.Err() != nil || session.LockedOut(err) {

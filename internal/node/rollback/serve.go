@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -265,9 +266,6 @@ func (rn *Runner) begin(self cluster.Member, consent change.RollbackConsent) (si
 	rn.undrain = undrain
 	rn.tracker.Begin(r.Rollback)
 	rn.proc.Tell(cluster.Applied{Version: r.Version, Epoch: r.Epoch})
-	select {
-	case rn.begun <- struct{}{}:
-	default:
-	}
+	wait.Signal(rn.begun)
 	return r.Rollback.Since, nil
 }

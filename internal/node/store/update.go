@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // RecordFormat keeps CommonFormat current while this node is the Raft leader. On every node, it
@@ -70,10 +71,8 @@ func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterS
 		if !errors.Is(err, errRetryUpdate) {
 			return r, err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, s.proc.Timing.Heartbeat) {
 			return r, fmt.Errorf("%w; check `holdfast status` and run the command again", err)
-		case <-time.After(s.proc.Timing.Heartbeat):
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // An agent may be started on two hosts by mistake, with one certificate. Peers therefore
@@ -33,10 +34,8 @@ func (p *Peers) admit(from cluster.NodeID, who Handshake) *process {
 		if l, done := p.tryAdmit(from, who, began); done {
 			return l
 		}
-		select {
-		case <-p.ctx.Done():
+		if !wait.Sleep(p.ctx, 50*time.Millisecond) {
 			return nil
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

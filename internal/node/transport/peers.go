@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Peers carries messages between agents. A message may be lost, and is, rather
@@ -196,10 +197,7 @@ func (p *Peers) run(k *link) {
 			p.refused(k, err)
 			p.relocate(k)
 		}
-		select {
-		case <-k.ctx.Done():
-		case <-time.After(redial):
-		}
+		wait.Sleep(k.ctx, redial)
 	}
 }
 

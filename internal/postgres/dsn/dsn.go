@@ -71,9 +71,7 @@ func String(f Form, o Options) (string, error) {
 	if len(o.Hosts) == 0 {
 		return "", fmt.Errorf("a connection string needs a member that runs Postgres")
 	}
-	if o.SSLMode == "" {
-		o.SSLMode = "require"
-	}
+	o.SSLMode = cmp.Or(o.SSLMode, "require")
 	o.Hosts = slices.Clone(o.Hosts)
 	slices.SortStableFunc(o.Hosts, func(a, b Host) int { return a.rank(o.Replica) - b.rank(o.Replica) })
 	switch f {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // isolation keeps a temporary server from reaching anything outside its data
@@ -158,12 +159,7 @@ func (s *Server) Wait() error {
 
 // Exited reports whether Wait would return at once.
 func (s *Server) Exited() bool {
-	select {
-	case <-s.done:
-		return true
-	default:
-		return false
-	}
+	return wait.Received(s.done)
 }
 
 // Kill ends the server at once, if it still runs.

@@ -211,7 +211,7 @@ func (t *trials) session(ctx context.Context, database string, values map[string
 			failures = append(failures, Failure{Kind: FatalSetting, Setting: name, Cause: message(err)})
 		case isRejection(err):
 			failures = append(failures, Failure{Kind: IgnoredSetting, Setting: name, Cause: message(err)})
-		case err != nil && sqlState(err) != activeTransaction:
+		case err != nil && pgsession.SQLState(err) != activeTransaction:
 			return nil, err
 		}
 	}
@@ -227,16 +227,9 @@ func preloadsIn(values map[string]string, names ...string) map[string]string {
 // activeTransaction rejects settings, such as transaction_isolation, only once a query has run.
 const activeTransaction = "25001"
 
-func sqlState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
-}
-
 // isRejection tells the server's verdict on a setting from a server that is busy or going away.
 func isRejection(err error) bool {
-	code := sqlState(err)
+	code := pgsession.SQLState(err)
 	transient := []string{"08", "28", "3D", "40", "53", "57", "55P03", activeTransaction}
 	return code != "" && !slices.ContainsFunc(transient, func(class string) bool { return strings.HasPrefix(code, class) })
 }

@@ -1,5 +1,7 @@
 package wal
 
+import "cmp"
+
 // maxKept limits the bytes of one record that a Scanner holds in memory.
 const maxKept = 1 << 20
 
@@ -66,9 +68,7 @@ func (s *Scanner) Scan(data []byte, visit func(Record)) error {
 
 func (s *Scanner) enterPage() error {
 	addr, p := s.pos.Floor(PageSize), parsePage(s.page)
-	if s.magic == 0 {
-		s.magic = p.magic
-	}
+	s.magic = cmp.Or(s.magic, p.magic)
 	if err := p.check(addr, s.magic, s.segmentSize); err != nil {
 		return err
 	}

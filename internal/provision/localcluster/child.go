@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -59,12 +60,7 @@ func (c *child) start() error {
 }
 
 func (c *child) exited() bool {
-	select {
-	case <-c.done:
-		return true
-	default:
-		return false
-	}
+	return wait.Received(c.done)
 }
 
 // exitError returns nil while the process runs, and its last log line afterwards.

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Role is the name of the client role and of its database.
@@ -182,10 +183,8 @@ func (c *Cluster) WaitHealthy(ctx context.Context) error {
 			c.o.Progress(stage)
 		}
 		last = stage
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
-		case <-time.After(pollInterval):
 		}
 	}
 	return fmt.Errorf("the cluster is not healthy after %s (%s): run `holdfast cluster demo --keep` and read each node's agent.log", readyTimeout, last)

@@ -6,6 +6,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A backend is idle or claimed. Whoever claims it has it and its owner's session state alone, and must
@@ -214,7 +216,7 @@ func (p *Pool) put(b *backend) {
 				b.group.starvedAt.Store(0)
 			}
 			if b.owner != nil {
-				signal(b.owner.wake)
+				wait.Signal(b.owner.wake)
 			}
 		}
 	})
@@ -243,7 +245,7 @@ func (p *Pool) discard(b *backend) {
 func (p *Pool) disown(b *backend) {
 	if c := b.owner; c != nil {
 		b.owner, b.announced, b.scanned, c.backend = nil, false, nil, nil
-		signal(c.wake)
+		wait.Signal(c.wake)
 	}
 }
 

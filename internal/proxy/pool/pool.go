@@ -138,7 +138,7 @@ func (p *Pool) SetDrain(id uint64) {
 			clear(g.admissions)
 		}
 		for c := range p.clients {
-			signal(c.wake)
+			wait.Signal(c.wake)
 		}
 	})
 }
@@ -196,12 +196,4 @@ func (p *Pool) clientByKey(key []byte) *client {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.byKey[string(key)]
-}
-
-// signal wakes whoever waits on a channel with a buffer of one.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // The client's goroutine passes on requests, and the backend's goroutine passes on answers. Neither
@@ -288,7 +290,7 @@ func (c *client) observe(b *backend, kind byte, body []byte) (told []byte, pass,
 	if c.active != b { // the session has ended
 		return nil, kind == 'E', false
 	}
-	defer signal(c.progress)
+	defer wait.Signal(c.progress)
 	l := &c.ledger
 	switch kind {
 	case '1', '2', '3':

@@ -119,12 +119,7 @@ func (p *Process) Done() <-chan struct{} {
 
 // Exited reports whether Done is closed.
 func (p *Process) Exited() bool {
-	select {
-	case <-p.Done():
-		return true
-	default:
-		return false
-	}
+	return wait.Received(p.Done())
 }
 
 // Stop sends SIGTERM to the group, and SIGKILL after grace or when ctx ends.

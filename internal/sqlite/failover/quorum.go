@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -88,9 +89,7 @@ func (q *Quorum) Append() uint64 {
 
 // Aligned records that the log and the bucket have every released commit once the standby has flushed what was sent so far.
 func (q *Quorum) Aligned() {
-	if q.floor == 0 {
-		q.floor = q.sent
-	}
+	q.floor = cmp.Or(q.floor, q.sent)
 }
 
 // Answered records an answer of the standby. ping is when the last ping that it has seen was sent.

@@ -50,3 +50,21 @@ func Retry(ctx context.Context, limit, interval time.Duration, try func() error)
 		}
 	}
 }
+
+// Signal wakes the goroutine that receives from c, which has room for one value. It never blocks.
+func Signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Received reports whether c is closed, or had a value. It never blocks.
+func Received[T any](c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

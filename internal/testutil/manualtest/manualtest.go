@@ -2,6 +2,7 @@
 package manualtest
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -50,9 +51,7 @@ func parse(text string) (blocks []*Block) {
 		switch {
 		case fence && open == nil:
 			open, indent = &Block{Section: section, Language: strings.TrimSpace(language)}, before
-			if open.Language == "" {
-				open.Language = "text"
-			}
+			open.Language = cmp.Or(open.Language, "text")
 		case fence:
 			blocks, open = append(blocks, open), nil
 		case open != nil:

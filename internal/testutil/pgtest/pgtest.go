@@ -342,8 +342,7 @@ func Pipe(cmd *exec.Cmd) (stdout, stderr string, status int, err error) {
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = io.Writer(&out), io.Writer(&errs)
 	err = cmd.Run()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if _, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = nil
 	}
 	return out.String(), errs.String(), cmd.ProcessState.ExitCode(), err

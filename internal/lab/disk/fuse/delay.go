@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -36,12 +38,7 @@ func (s *sleeper) sleep(d time.Duration, stop <-chan struct{}) bool {
 	runtime.LockOSThread()
 	s.fine(end)
 	runtime.UnlockOSThread()
-	select {
-	case <-stop:
-		return false
-	default:
-		return true
-	}
+	return !wait.Received(stop)
 }
 
 // fine sleeps on the kernel's timer until shortly before end and spins the rest.

@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/disk"
 	"github.com/holdfast-db/holdfast/internal/lab/disk/control"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Config describes a disk to be mounted.
@@ -292,12 +293,7 @@ func (d *Drive) Sync() error {
 }
 
 func (d *Drive) ended() bool {
-	select {
-	case <-d.done:
-		return true
-	default:
-		return false
-	}
+	return wait.Received(d.done)
 }
 
 // Done is closed when the disk has been stopped.

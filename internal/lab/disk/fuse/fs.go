@@ -57,8 +57,7 @@ func status(err error) gofuse.Status {
 	if err == nil {
 		return gofuse.OK
 	}
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return gofuse.Status(errno)
 	}
 	return gofuse.EIO

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -86,10 +87,8 @@ func (t *trial) readIDs(ctx context.Context, host place.Host, scan, index check.
 	ids, err := t.readOnce(ctx, host)
 	for began := time.Now(); errors.Is(err, setup.ErrTransient) && time.Since(began) < t.env.Timeout(transientReadTimeout); {
 		t.env.Trace("the survivors cannot be read yet: %v", err)
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Second) {
 			return context.Cause(ctx)
-		case <-time.After(time.Second):
 		}
 		ids, err = t.readOnce(ctx, host)
 	}

@@ -293,8 +293,7 @@ func exitStatus(err error) int {
 	if err == nil {
 		return 0
 	}
-	var exit *place.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*place.ExitError](err); ok {
 		return exit.Code
 	}
 	return -1

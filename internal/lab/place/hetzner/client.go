@@ -69,8 +69,7 @@ var errPending = errors.New("the resource has not reached the expected state")
 
 func isTransient(err error) bool {
 	var network net.Error
-	var api hcloud.Error
-	if errors.As(err, &api) && api.Response() != nil && api.Response().StatusCode >= http.StatusInternalServerError {
+	if api, ok := errors.AsType[hcloud.Error](err); ok && api.Response() != nil && api.Response().StatusCode >= http.StatusInternalServerError {
 		return true
 	}
 	return errors.Is(err, errPending) || errors.As(err, &network) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, hcloud.ErrStatusCode) ||
@@ -103,8 +102,7 @@ var hints = map[hcloud.ErrorCode]string{
 }
 
 func withHint(err error) error {
-	var api hcloud.Error
-	if errors.As(err, &api) && hints[api.Code] != "" {
+	if api, ok := errors.AsType[hcloud.Error](err); ok && hints[api.Code] != "" {
 		return fmt.Errorf("%w; %s", err, hints[api.Code])
 	}
 	return err

@@ -10,6 +10,8 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var (
@@ -166,9 +168,7 @@ func Await(ctx context.Context, what string, check func() error) error {
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("wait for %s: %w (%s)", what, context.Cause(ctx), last.Error())
 		}
 	}

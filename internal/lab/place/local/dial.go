@@ -175,8 +175,7 @@ func socketPath(dir int, addr string) string {
 
 // unwrapOp drops the part of an error that holds socketPath.
 func unwrapOp(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err
 	}
 	return err

@@ -2,6 +2,7 @@ package local
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,9 +57,7 @@ func startDisk(ctx context.Context, h *host) (_ *disk, err error) {
 		}
 	}
 	crash := h.spec.Crash
-	if crash == "" {
-		crash = defaultCrash
-	}
+	crash = cmp.Or(crash, defaultCrash)
 	ready, err := d.spawn(h, crash)
 	if err == nil {
 		err = d.awaitReady(ctx, ready)

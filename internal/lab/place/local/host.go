@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,9 +31,7 @@ type host struct {
 }
 
 func newHost(l *lab, s place.HostSpec, number int) *host {
-	if s.Volume == "" {
-		s.Volume = place.HostBound
-	}
+	s.Volume = cmp.Or(s.Volume, place.HostBound)
 	return &host{lab: l, spec: s, number: number}
 }
 

@@ -7,6 +7,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,9 +66,7 @@ type direction struct{ from, to int }
 // New makes an empty place after removing what dead labs left behind. Where
 // the machine lacks something, the error names it and how to get it.
 func New(o Options) (place.Place, error) {
-	if o.WorkDir == "" {
-		o.WorkDir = DefaultWorkDir
-	}
+	o.WorkDir = cmp.Or(o.WorkDir, DefaultWorkDir)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -15,12 +16,8 @@ import (
 // Preflight checks that the machine has what local hosts need, without leaving
 // anything. The error names the first piece that is missing and how to get it.
 func Preflight(o Options) error {
-	if o.WorkDir == "" {
-		o.WorkDir = DefaultWorkDir
-	}
-	if o.Space == 0 {
-		o.Space = DefaultSpace
-	}
+	o.WorkDir = cmp.Or(o.WorkDir, DefaultWorkDir)
+	o.Space = cmp.Or(o.Space, DefaultSpace)
 	if err := checkHosts(o.Binary); err != nil {
 		return err
 	}

@@ -296,8 +296,7 @@ func (h *host) Get(ctx context.Context, path string) ([]byte, error) {
 	_, err := h.Run(ctx, place.Cmd{
 		Path: guest.Program, Args: []string{"lab-host", "get", path}, Dir: "/", Stdout: &data,
 	})
-	var exit *place.ExitError
-	if errors.As(err, &exit) && exit.Code == guest.ExitNotExist {
+	if exit, ok := errors.AsType[*place.ExitError](err); ok && exit.Code == guest.ExitNotExist {
 		err = fs.ErrNotExist
 	}
 	if err != nil {

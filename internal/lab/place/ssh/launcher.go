@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // request is what the runner asks of the launcher. It can name only the fleet's own servers.
@@ -154,9 +155,7 @@ func (m *machine) powerOn(ctx context.Context) error {
 		if !m.off || errors.Is(err, remote.ErrHostKey) {
 			return err
 		}
-		select {
-		case <-time.After(500 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 500*time.Millisecond) {
 			return fmt.Errorf("%s did not come back: %w", m.Name, errors.Join(ctx.Err(), err))
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Port is where every server of the lab listens.
@@ -197,12 +198,7 @@ func (i *Instance) Running() bool {
 	if i.proc == nil {
 		return false
 	}
-	select {
-	case <-i.proc.Done():
-		return false
-	default:
-		return true
-	}
+	return !wait.Received(i.proc.Done())
 }
 
 // Stop stops the server: fast, and when grace is over, immediate.

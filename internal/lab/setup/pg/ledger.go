@@ -92,8 +92,7 @@ func SurvivorsOn(ctx context.Context, prim, m *Instance, table string, sink func
 	for n := 1; ; n++ {
 		by := map[setup.Scan][]uint64{}
 		err := m.Survivors(ctx, table, func(s setup.Scan, id uint64) { by[s] = append(by[s], id) })
-		var pe *pgconn.PgError
-		if errors.As(err, &pe) && pe.Code == conflict && n < tries {
+		if pe, ok := errors.AsType[*pgconn.PgError](err); ok && pe.Code == conflict && n < tries {
 			continue
 		}
 		for s, ids := range by {

@@ -2,6 +2,7 @@ package catchup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -121,9 +122,7 @@ func (sp *spooler) step(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	sp.primaryEnd.Store(uint64(p.end))
-	if sp.first == 0 {
-		sp.first = p.restart
-	}
+	sp.first = cmp.Or(sp.first, p.restart)
 	if needed := wal.LSN(sp.needed.Load()); needed != 0 {
 		sp.first = needed
 	}

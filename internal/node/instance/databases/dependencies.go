@@ -46,7 +46,7 @@ func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err er
 	for _, database := range databases {
 		cfg := c.Config()
 		cfg.Database, cfg.RuntimeParams["application_name"] = database, pgname.InspectApplication
-		if failed := all.read(ctx, cfg); failed != nil && session.SQLState(failed) != "3D000" { // not just dropped
+		if failed := all.read(ctx, cfg); failed != nil && pgsession.SQLState(failed) != "3D000" { // not just dropped
 			err = fmt.Errorf("database %s: %w", database, failed)
 		}
 	}

@@ -82,11 +82,11 @@ func (app App) runStatement(ctx context.Context, agent *pgx.Conn, i int) error {
 		_, err := tx.Exec(ctx, record)
 		return err
 	})
-	if session.SQLState(err) != activeTransaction {
+	if pgsession.SQLState(err) != activeTransaction {
 		return err
 	}
 	// An interrupted attempt may have created the database.
-	if _, err := c.Exec(ctx, s.SQL); err != nil && session.SQLState(err) != duplicateDatabase {
+	if _, err := c.Exec(ctx, s.SQL); err != nil && pgsession.SQLState(err) != duplicateDatabase {
 		return err
 	}
 	_, err = c.Exec(ctx, record)

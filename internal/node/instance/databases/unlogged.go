@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 const unloggedSQL = `SELECT format('%I.%I', nspname, relname), format('%I.%I.%I', current_database(), nspname, relname)
@@ -67,7 +68,7 @@ func (db *Databases) unloggedTables(ctx context.Context, all bool) (tables []str
 	for _, database := range databases {
 		found, err := unloggedIn(ctx, c, database, all)
 		tables = append(tables, found...)
-		if err != nil && session.SQLState(err) != "3D000" { // not just dropped
+		if err != nil && pgsession.SQLState(err) != "3D000" { // not just dropped
 			return tables, fmt.Errorf("database %s: %w", database, err)
 		}
 	}

@@ -139,8 +139,7 @@ func (lc *Lifecycle) awaitReady(ctx context.Context, s *postmaster.Server) error
 			lc.sessions.OfferSpare(ctx, c, s) // a query follows immediately
 			return nil
 		}
-		var pg *pgconn.PgError
-		if errors.As(err, &pg) && pg.Code != session.CannotConnectNow {
+		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code != session.CannotConnectNow {
 			return nil
 		}
 		// Back off: each attempt forks a backend, and recovery may take long.

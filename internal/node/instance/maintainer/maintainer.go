@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -96,7 +97,7 @@ func (mt *Maintainer) report(err error) {
 	if err != nil {
 		mt.Log.Debug("maintenance failed", "error", err)
 	}
-	switch code := session.SQLState(err); {
+	switch code := pgsession.SQLState(err); {
 	case code == "" || code == session.CannotConnectNow:
 		mt.failingSince = time.Time{}
 	case mt.failingSince.IsZero():

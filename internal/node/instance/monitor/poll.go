@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -92,7 +93,7 @@ func (mo *Monitor) pollRunning(ctx context.Context, w *pollSession, s *postmaste
 		seen.NeedsClone = seen.NeedsClone || !seen.Primary && (mo.from.Upstream.LacksWAL() || session.LockedOut(err) && mo.hasZeroedCatalog(s))
 	}()
 	last, of := mo.to.Observed.Last()
-	closed := session.SQLState(err) == session.CannotConnectNow && !v.Primary && (of != s || !last.Primary)
+	closed := pgsession.SQLState(err) == session.CannotConnectNow && !v.Primary && (of != s || !last.Primary)
 	if closed && of == s {
 		if now, ok := mo.pollRefusing(ctx, s, last); ok {
 			last = now

@@ -85,7 +85,7 @@ func (pc *Client) CreateSlot(ctx context.Context, at Endpoint, cred certs.Creden
 	}
 	defer session.Close(c)
 	_, err = c.Exec(ctx, `CREATE_REPLICATION_SLOT "`+slot+`" PHYSICAL RESERVE_WAL`)
-	if session.SQLState(err) == "42710" { // duplicate_object
+	if pgsession.SQLState(err) == "42710" { // duplicate_object
 		return nil
 	}
 	return err
@@ -101,7 +101,7 @@ func (pc *Client) DropSlot(ctx context.Context, at Endpoint, cred certs.Credenti
 	}
 	defer session.Close(c)
 	_, err = c.Exec(ctx, `DROP_REPLICATION_SLOT "`+slot+`" WAIT`) // a stream that has just ended may still hold it
-	if session.SQLState(err) == "42704" {
+	if pgsession.SQLState(err) == "42704" {
 		return nil
 	}
 	return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Config identifies one node's Postgres and says where its files are. instance.Config describes the fields.
@@ -78,10 +79,7 @@ func (en *Env) RequestedPolls() <-chan struct{} { return en.pollRequests }
 
 // PollNow asks the monitor to poll immediately.
 func (en *Env) PollNow() {
-	select {
-	case en.pollRequests <- struct{}{}:
-	default:
-	}
+	wait.Signal(en.pollRequests)
 }
 
 // clockZero is the origin for monotonic timestamps.

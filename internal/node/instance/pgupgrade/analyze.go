@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // tablesSQL includes partitioned parents, which vacuumdb and autovacuum skip. Before version 18
@@ -50,7 +52,7 @@ func Analyze(ctx context.Context, superuser *pgx.ConnConfig, major int) error {
 	}
 	for _, target := range targets {
 		for _, database := range databases {
-			if err := a.database(ctx, database, target); err != nil && sqlState(err) != undefinedDatabase {
+			if err := a.database(ctx, database, target); err != nil && pgsession.SQLState(err) != undefinedDatabase {
 				return err
 			}
 		}
@@ -131,11 +133,4 @@ func (a *analysis) work(ctx context.Context, c *pgx.Conn, queue <-chan table) er
 func isDropped(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Where == "" && (pg.Code == undefinedTable || pg.Code == undefinedSchema)
-}
-
-func sqlState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
 }

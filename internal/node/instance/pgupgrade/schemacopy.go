@@ -15,6 +15,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // A schema copy is a base backup that has holes in place of users' tables and indexes. Recovery
@@ -189,7 +191,7 @@ func (s *schemaCopy) findNeeded(ctx context.Context, c *pgx.Conn) error {
 			_, err := pgx.ForEachRow(rows, []any{&path}, func() error { s.needed[path] = true; return nil })
 			return err
 		})
-		if err != nil && sqlState(err) != undefinedDatabase {
+		if err != nil && pgsession.SQLState(err) != undefinedDatabase {
 			return err
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -195,7 +196,7 @@ func (pb *Prober) probeFresh(ctx context.Context) (bool, cluster.Refusal) {
 			return ok, refusal(err)
 		}
 		pb.Log.Debug("probe failed", "error", err)
-		code, s := session.SQLState(err), pb.postmaster.Current()
+		code, s := pgsession.SQLState(err), pb.postmaster.Current()
 		if isStorageError(code) {
 			break
 		}
@@ -239,7 +240,7 @@ func (pb *Prober) probeOnce(ctx context.Context) (ok bool, err error) {
 	pb.sessions.OfferSpare(attempt, c, s)
 	if err == nil {
 		pb.refusedXID.CompareAndSwap(s, nil)
-	} else if session.SQLState(err) == programLimitExceeded {
+	} else if pgsession.SQLState(err) == programLimitExceeded {
 		pb.refusedXID.Store(s)
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // TestProbeFull: a server that takes no further session, not even the agent's, serves those
@@ -18,7 +19,7 @@ func TestProbeFull(t *testing.T) {
 	for {
 		c, err := a.Sessions.Connect(t.Context())
 		if err != nil {
-			if session.SQLState(err) != "53300" {
+			if pgsession.SQLState(err) != "53300" {
 				t.Fatal(err)
 			}
 			break

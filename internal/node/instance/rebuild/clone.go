@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // checkedSource is a source that has passed the page check for one data directory.
@@ -60,7 +61,7 @@ func (a *attempt) measureSpace(ctx context.Context) error {
 		defer session.Close(c)
 	}
 	err = c.QueryRow(ctx, "SELECT sum(pg_database_size(oid))::bigint FROM pg_database").Scan(&a.size)
-	if session.SQLState(err) != "" {
+	if pgsession.SQLState(err) != "" {
 		a.Log.Info("cannot get database size, estimating from old data directory", "error", err)
 		a.size, err = diskspace.TreeSize(a.DataDir), nil
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -220,7 +221,7 @@ func (rb *Rebuilder) sourceHistory(ctx context.Context, at peer.Endpoint, cred c
 	if standby {
 		return nil, errors.New("the source is not a primary")
 	}
-	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil && session.SQLState(err) != "42501" { // needs a superuser before version 15
+	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil && pgsession.SQLState(err) != "42501" { // needs a superuser before version 15
 		return nil, fmt.Errorf("checkpoint: %w", err)
 	}
 	var t cluster.Timeline

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -58,7 +59,7 @@ func (sm *Manager) Ensure(x cluster.EnsureSlot) worker.Task {
 			return cluster.Done{}
 		}
 		err := sm.sessions.WithNew(ctx, func(c *pgx.Conn) error { return createMemberSlot(ctx, c, x.Member) })
-		if err != nil && sm.postmaster.Current() != nil && session.SQLState(err) != session.CannotConnectNow && !errors.Is(err, session.ErrNotListening) { // the core retries once the server answers
+		if err != nil && sm.postmaster.Current() != nil && pgsession.SQLState(err) != session.CannotConnectNow && !errors.Is(err, session.ErrNotListening) { // the core retries once the server answers
 			sm.Log.Warn("cannot create replication slot", "member", x.Member, "error", err)
 		}
 		sm.PollNow()

@@ -149,7 +149,7 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	const duplicateFunction = "42723"
-	if _, err := c.Exec(ctx, functionSQL); err != nil && session.SQLState(err) != duplicateFunction {
+	if _, err := c.Exec(ctx, functionSQL); err != nil && pgsession.SQLState(err) != duplicateFunction {
 		return fmt.Errorf("create the trigger function: %w", err)
 	}
 	var first error
@@ -168,7 +168,7 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 func (r *refuser) guardTable(ctx context.Context, c *pgx.Conn, t table) error {
 	statements := fmt.Sprintf(guardSQL, t.OID, t.Name, t.Each)
 	_, err := c.Exec(ctx, statements)
-	for try := 0; try < 5 && session.SQLState(err) == lockNotAvailable; try++ {
+	for try := 0; try < 5 && pgsession.SQLState(err) == lockNotAvailable; try++ {
 		var writers, ended int
 		if failed := c.QueryRow(ctx, endWritersSQL, t.OID).Scan(&writers, &ended); failed != nil || writers == 0 {
 			return errors.Join(err, failed)

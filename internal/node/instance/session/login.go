@@ -125,7 +125,7 @@ func roleRefused(err error) bool {
 
 // databaseRefused reports whether the database is missing, closed or locked.
 func databaseRefused(err error) bool {
-	return slices.Contains([]string{"3D000", "55000", lockNotAvailable}, SQLState(err))
+	return slices.Contains([]string{"3D000", "55000", lockNotAvailable}, pgsession.SQLState(err))
 }
 
 const lockNotAvailable = "55P03"

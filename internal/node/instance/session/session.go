@@ -101,15 +101,6 @@ func (ss *Sessions) Exec(ctx context.Context, sql string, args ...any) error {
 	})
 }
 
-// SQLState returns the code of an error from Postgres, or "".
-func SQLState(err error) string {
-	var pg *pgconn.PgError
-	if errors.As(err, &pg) {
-		return pg.Code
-	}
-	return ""
-}
-
 // ErrNotListening means that the server is running but has no socket.
 var ErrNotListening = errors.New("the server is not listening")
 

@@ -26,6 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/standby"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -177,7 +178,7 @@ func shutIn(p *instancetest.Peers, standby, primary cluster.NodeID) {
 	p.Exec(standby, "CHECKPOINT")
 	p.Do(standby, func(id uint64) cluster.Effect { return cluster.StopPostgres{ID: id} })
 	p.Follow(standby, primary, 1)
-	if c, err := p.All[standby].Sessions.Connect(p.T.Context()); session.SQLState(err) != session.CannotConnectNow {
+	if c, err := p.All[standby].Sessions.Connect(p.T.Context()); pgsession.SQLState(err) != session.CannotConnectNow {
 		session.Close(c)
 		p.T.Fatalf("it lets somebody in: %v", err)
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -180,7 +181,7 @@ func (fo *Follower) isStartingToward(ctx context.Context, next string) bool {
 	if !same || !fo.upstream.IsSupervised() || fo.postmaster.Current() == nil {
 		return false
 	}
-	return session.SQLState(fo.sessions.WithSpare(ctx, func(*pgx.Conn) error { return nil })) == session.CannotConnectNow
+	return pgsession.SQLState(fo.sessions.WithSpare(ctx, func(*pgx.Conn) error { return nil })) == session.CannotConnectNow
 }
 
 // checkRunningNotDiverged stops streaming from the previous upstream, then checks a running

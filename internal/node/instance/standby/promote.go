@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -191,7 +192,7 @@ func (pr *Promoter) replayTo(ctx context.Context, w *session.Lease, fork cluster
 // choosesTimeline reports whether a server that refused a login with err has yet to read WAL. It
 // would take a reserved timeline for its target, and crash.
 func (pr *Promoter) choosesTimeline(err error) bool {
-	starts := session.SQLState(err) == session.CannotConnectNow || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
+	starts := pgsession.SQLState(err) == session.CannotConnectNow || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
 	return starts && pr.postmaster.Current() != nil && pr.postmaster.ReplayedSegment() == ""
 }
 
@@ -269,7 +270,7 @@ func (pr *Promoter) awaitOutOfRecovery(ctx context.Context, w *session.Lease) er
 	waiting, end := context.WithTimeout(ctx, session.QueryTimeout)
 	defer end()
 	c, err := pr.sessions.EnsureConn(waiting, w)
-	for session.SQLState(err) == session.CannotConnectNow && wait.Sleep(waiting, 2*time.Millisecond) { // the standby was refusing connections
+	for pgsession.SQLState(err) == session.CannotConnectNow && wait.Sleep(waiting, 2*time.Millisecond) { // the standby was refusing connections
 		c, err = pr.sessions.EnsureConn(waiting, w)
 	}
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // stoppedStandby returns a primary a with the role app, and a stopped standby b with this rule.
@@ -53,7 +54,7 @@ func TestStartingStandbyRejectsNoClient(t *testing.T) {
 				session.Close(c)
 				return
 			}
-			if code := session.SQLState(err); ctx.Err() != nil || code != "" && code != session.CannotConnectNow {
+			if code := pgsession.SQLState(err); ctx.Err() != nil || code != "" && code != session.CannotConnectNow {
 				t.Error(err)
 				return
 			}

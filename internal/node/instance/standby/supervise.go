@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -142,7 +143,7 @@ func (fo *Follower) diagnoseStream(ctx context.Context, at peer.Endpoint, cred c
 	from := uint64(rep.End) / rep.SegSize * rep.SegSize
 	tl := rep.History[len(rep.History)-1].Timeline
 	err = startStream(ctx, c, slot, cluster.LSN(from), tl)
-	switch session.SQLState(err) {
+	switch pgsession.SQLState(err) {
 	case undefinedFile:
 		fo.noteMissingWAL(err)
 	case "55000":
@@ -184,7 +185,7 @@ func (fo *Follower) checkSegment(ctx context.Context, at peer.Endpoint, cred cer
 		return
 	}
 	defer func() { _ = c.PgConn().Conn().Close() }()
-	if err := startStream(ctx, c, "", cluster.LSN(seg.Start), seg.Timeline); session.SQLState(err) == undefinedFile {
+	if err := startStream(ctx, c, "", cluster.LSN(seg.Start), seg.Timeline); pgsession.SQLState(err) == undefinedFile {
 		fo.noteMissingWAL(err)
 	}
 }

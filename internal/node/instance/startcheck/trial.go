@@ -163,7 +163,7 @@ func (t trialServer) inspect(ctx context.Context) ([]string, error) {
 	var c *pgx.Conn
 	if timeout := wait.Until(ctx, 25*time.Millisecond, func() bool {
 		c, err = pgsession.Open(ctx, cfg)
-		return err == nil || session.SQLState(err) != "" && session.SQLState(err) != session.CannotConnectNow
+		return err == nil || pgsession.SQLState(err) != "" && pgsession.SQLState(err) != session.CannotConnectNow
 	}); timeout != nil {
 		return nil, timeout
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/proc"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -61,12 +62,7 @@ type ssnChange struct {
 }
 
 func (c *ssnChange) hasEnded() bool {
-	select {
-	case <-c.ended:
-		return true
-	default:
-		return false
-	}
+	return wait.Received(c.ended)
 }
 
 // pendingChange returns the running change to want, or nil. The core repeats slow requests;
@@ -237,7 +233,7 @@ func (sr *Manager) reloadAndWait(ctx context.Context, s *postmaster.Server, ssn 
 		ask = sr.sessions.WithNew
 	}
 	before, was, err := loadedAt(ctx, ask, func() bool { return !fresh && fileops.Exists(filepath.Join(sr.DataDir, "standby.signal")) })
-	if session.SQLState(err) == session.CannotConnectNow {
+	if pgsession.SQLState(err) == session.CannotConnectNow {
 		// A standby that refuses connections has no session with old settings.
 		// The SSN is verified after promotion.
 		err := proc.Signal(s.Process, syscall.SIGHUP)
@@ -324,7 +320,7 @@ func loadedAt(ctx context.Context, ask func(context.Context, func(*pgx.Conn) err
 		last = ask(ctx, func(c *pgx.Conn) error {
 			return c.QueryRow(ctx, "SELECT pg_conf_load_time(), current_setting($1)", pgconf.SSNSetting).Scan(&at, &ssn)
 		})
-		if session.SQLState(last) != session.CannotConnectNow {
+		if pgsession.SQLState(last) != session.CannotConnectNow {
 			return last == nil
 		}
 		if mayStay() {

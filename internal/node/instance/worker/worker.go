@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // ErrCancelled is the outcome of a long task that StopPostgres or fencing interrupts.
@@ -75,10 +76,7 @@ func (w *Queue) Add(t Task) {
 	}
 	w.queue = append(w.queue, queued{t, w.gen})
 	w.mu.Unlock()
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	wait.Signal(w.wake)
 }
 
 // Stop cancels all queued and running long tasks and returns their generation.

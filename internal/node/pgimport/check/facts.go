@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/settings"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/transfer"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
@@ -315,7 +316,7 @@ func findMissing(ctx context.Context, h *connect.Member, needs Needs) ([]string,
 		}
 	}
 	for _, library := range needs.Libraries {
-		if err := pgsql.Exec(ctx, c, "LOAD "+pgsql.Literal(library)); pgsql.SQLState(err) == pgsql.UndefinedFile {
+		if err := pgsql.Exec(ctx, c, "LOAD "+pgsql.Literal(library)); pgsession.SQLState(err) == pgsql.UndefinedFile {
 			missing = append(missing, "library "+library)
 		} else if c.IsClosed() {
 			return nil, err

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -205,7 +206,7 @@ func judgeReplication(r *report.Report, spec state.Spec, f facts) {
 			statement = "GRANT " + s.Groups[0] + " TO " + roles.ImportRole + ";"
 		}
 		r.AddObstacle("role "+pgsql.Pretty(s.User)+" may not replicate", strings.TrimSuffix(f.rightFix(spec, statement), ";")+orOffline)
-	case pgsql.SQLState(f.replicationErr) == "42601":
+	case pgsession.SQLState(f.replicationErr) == "42601":
 		r.AddObstacle("this old minor version rejects SQL on a replication connection", "update the source to a current minor version"+orOffline)
 	case f.replicationErr != nil:
 		r.AddObstacle("a replication connection failed: "+f.replicationErr.Error(), "connect directly, without a pooler, and check max_wal_senders"+orOffline)

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // leaveSource removes the import's objects from the source. It returns the statements that it could
@@ -140,7 +141,7 @@ func resumeCronJobs(ctx context.Context, s *session.Session) error {
 	_, err = c.Exec(ctx, `UPDATE cron.job SET active = active OR coalesce(jobid = ANY ($2::int8[]), false), `+
 		`database = current_database(), nodeport = current_setting('port')::int,
 		nodename = coalesce(current_setting('cron.host', true), nodename) WHERE jobid = ANY ($1::int8[])`, jobs, st.CronJobs)
-	if err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable {
+	if err != nil && pgsession.SQLState(err) != pgsql.UndefinedTable {
 		return err
 	}
 	return s.Store.Update(ctx, func(st *state.State) { st.CronJobs, st.IdleCronJobs = nil, nil })

@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 const (
@@ -177,7 +178,7 @@ func Rehearse(ctx context.Context, p connect.Pair) error {
 	for _, t := range tables {
 		for _, c := range []*pgx.Conn{p.Source, p.Target} {
 			_, err := checksumOf(ctx, t, c, t.Columns, "(SELECT * FROM ONLY "+t.Name+" "+t.Filter+" LIMIT 1) sample")
-			if err != nil && pgsql.SQLState(err) != pgsql.UndefinedTable { // it was created or dropped during the rehearsal
+			if err != nil && pgsession.SQLState(err) != pgsql.UndefinedTable { // it was created or dropped during the rehearsal
 				return err
 			}
 		}

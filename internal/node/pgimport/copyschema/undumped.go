@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 )
 
@@ -43,7 +44,7 @@ func SyncUndumped(ctx context.Context, p connect.Pair) ([]undumped.Change, error
 		}
 		// The commit that ends the phase waits for the standbys.
 		err := pgsql.ExecWithoutTriggers(ctx, p.Target, "SET LOCAL synchronous_commit = off; "+c.SQL)
-		versionLacksView := c.Kind == undumped.Privileges && pgsql.SQLState(err) == pgsql.UndefinedTable
+		versionLacksView := c.Kind == undumped.Privileges && pgsession.SQLState(err) == pgsql.UndefinedTable
 		if err != nil && !versionLacksView {
 			return nil, fmt.Errorf("copy %s: %w", pgsql.Pretty(c.String()), err)
 		}

@@ -26,6 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/relay"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -109,7 +110,7 @@ func listen(ctx context.Context, s *session.Session) (*net.UnixListener, error) 
 func subscribe(ctx context.Context, s *session.Session) error {
 	st := s.Store.State()
 	c, err := s.Member.Connect(ctx, st.Database, nil)
-	if pgsql.SQLState(err) == "3D000" {
+	if pgsession.SQLState(err) == "3D000" {
 		return &state.RestartError{Reason: "the copy was dropped"}
 	} else if err != nil {
 		return err

@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/settings"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // Transfer fills an empty database from one snapshot of the source. The first copy and its
@@ -285,7 +286,7 @@ const namesSQL = `SELECT convert_to(pg_describe_object(class, id, part), 'SQL_AS
 // ExplainNames returns an obstacle if err comes from names that are not UTF-8, which a database
 // with the encoding SQL_ASCII allows.
 func ExplainNames(ctx context.Context, source *pgx.Conn, err error) (report.Obstacle, bool) {
-	if pgsql.SQLState(err) != pgsql.InvalidBytes {
+	if pgsession.SQLState(err) != pgsql.InvalidBytes {
 		return report.Obstacle{}, false
 	}
 	objects, _ := pgsql.Column[[]byte](ctx, source, namesSQL) // the caller's error remains

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Model is a Cluster in memory, of the shape that the simulator of decisions
@@ -149,10 +150,7 @@ func (n *modelNode) take(v quorum.Value, index, term uint64) {
 		return
 	}
 	n.value, n.index = v, index
-	select {
-	case n.changed <- struct{}{}:
-	default:
-	}
+	wait.Signal(n.changed)
 }
 
 // when runs do as soon as the node is there and can reach a leader.

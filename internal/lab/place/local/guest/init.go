@@ -108,8 +108,7 @@ func (s *supervisor) handle(c *net.UnixConn) {
 	CloseAll(fds)
 	if err != nil {
 		reply := Started{Error: err.Error()}
-		var errno syscall.Errno
-		if errors.As(err, &errno) {
+		if errno, ok := errors.AsType[syscall.Errno](err); ok {
 			reply.Errno = int(errno)
 		}
 		_ = Send(c, reply)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sys/filelock"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // DefaultCacheDir holds the built images.
@@ -124,10 +125,8 @@ func waitForLock(ctx context.Context, dir string) (*os.File, error) {
 		if !errors.Is(err, filelock.ErrLocked) {
 			return f, err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return nil, ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -59,9 +61,7 @@ func (h *Heartbeat) Close() { h.stream.cancel() }
 func (h *Heartbeat) AwaitSilence(ctx context.Context, quiet time.Duration) (began, confirmed time.Time, err error) {
 	// Two looks in a row, because this process may itself have been stalled.
 	for silent := 0; silent < 2; {
-		select {
-		case <-time.After(10 * time.Millisecond):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, 10*time.Millisecond) {
 			return began, confirmed, fmt.Errorf("the server is still running; check that the power-off command names it: %w", context.Cause(ctx))
 		}
 		h.mu.Lock()

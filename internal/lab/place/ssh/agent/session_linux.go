@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/local"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 var processID = sync.OnceValue(rand.Text)
@@ -82,10 +83,8 @@ func (s *session) setRules(ctx context.Context, f Firewall) error {
 
 func (s *session) renewRules(ctx context.Context, log *slog.Logger) {
 	for {
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, RuleLifetime/4) {
 			return
-		case <-time.After(RuleLifetime / 4):
 		}
 		if err := s.change(func() error { return s.setRules(ctx, s.rules) }); err != nil {
 			log.Warn("cannot renew firewall rules", "error", err)

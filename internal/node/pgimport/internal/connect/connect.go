@@ -290,7 +290,7 @@ func (s *Source) ConnectElsewhere(ctx context.Context) (c *pgx.Conn, err error) 
 // exempt replication connections from the limit; otherwise the session is in another database.
 func (s *Source) ConnectPastFence(ctx context.Context) (*pgx.Conn, error) {
 	c, closed := s.Connect(ctx)
-	if code := pgsql.SQLState(closed); code != pgsql.TooManyConnections && code != pgsql.InternalError {
+	if code := pgsession.SQLState(closed); code != pgsql.TooManyConnections && code != pgsql.InternalError {
 		return c, closed
 	}
 	c, err := s.ConnectReplication(ctx)

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
 
@@ -128,23 +129,16 @@ const (
 	InternalError         = "XX000" // Neon's proxy gives every failed login this code
 )
 
-func SQLState(err error) string {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
-func RefusedByServer(err error) bool { return SQLState(err) != "" }
+func RefusedByServer(err error) bool { return pgsession.SQLState(err) != "" }
 
 // IsUndefined reports whether a statement named an object that does not exist.
 func IsUndefined(err error) bool {
-	return slices.Contains([]string{UndefinedTable, "42883", "42704", "42703", "3F000"}, SQLState(err))
+	return slices.Contains([]string{UndefinedTable, "42883", "42704", "42703", "3F000"}, pgsession.SQLState(err))
 }
 
 // HasClass reports whether err has an SQLSTATE that begins with one of the prefixes.
 func HasClass(err error, prefixes ...string) bool {
-	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(SQLState(err), p) })
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(pgsession.SQLState(err), p) })
 }
 
 // DescribeError adds a server's details, which name the row or the function.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/catalog"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // Names are the settings that roles and databases can have on the target, in lower case.
@@ -215,7 +216,7 @@ func customNames(ctx context.Context, source, admin *pgx.Conn) ([]string, error)
 // customValues leaves out the settings that only a superuser may read.
 func customValues(ctx context.Context, source *pgx.Conn, names []string) (map[string]string, error) {
 	values, err := pgsql.Value[map[string]string](ctx, source, customValuesSQL, names)
-	if pgsql.SQLState(err) != pgsql.InsufficientPrivilege {
+	if pgsession.SQLState(err) != pgsql.InsufficientPrivilege {
 		return values, err
 	}
 	values = map[string]string{}
