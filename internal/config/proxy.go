@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"reflect"
 	"regexp"
 	"strings"
 	"time"
@@ -20,6 +21,9 @@ const (
 	// Values of pool_sessions.
 	IsolatedSessions = "isolated"
 	SharedSessions   = "shared"
+
+	// RotatedProxyFile is where `holdfast cert rotate` leaves a new proxy.yaml for a proxy under systemd, in its state directory.
+	RotatedProxyFile = "rotated-proxy.yaml"
 
 	// ProxyFormat is the version of proxy.yaml.
 	ProxyFormat = 1
@@ -83,6 +87,21 @@ func ParseProxy(file string, data []byte) (*Proxy, error) {
 		return nil, errors.New(proxyToken.ReplaceAllString(err.Error(), ProxyTokenPrefix+"…"))
 	}
 	return p, nil
+}
+
+// ReadCredential reads the files that replace the token and the CA.
+func (p *Proxy) ReadCredential(read func(name string) ([]byte, error)) error {
+	for path, value := range map[string]*string{p.TokenFile: &p.Token, p.CAFile: &p.CA} {
+		if path == "" {
+			continue
+		}
+		text, err := read(path)
+		if err != nil {
+			return fmt.Errorf("read the proxy's credential: %w", err)
+		}
+		*value = strings.TrimSpace(string(text))
+	}
+	return nil
 }
 
 // ProxyTokenPrefix begins every issued token, so that scanners and error messages can find it.
@@ -182,7 +201,7 @@ func (p *Proxy) Encode(name string) []byte {
 	for _, address := range p.Agents {
 		fmt.Fprintf(&b, "  - %q\n", address)
 	}
-	fmt.Fprintf(&b, "token: %s\nca: |\n  %s\n", p.Token, strings.ReplaceAll(strings.TrimSpace(p.CA), "\n", "\n  "))
+	fmt.Fprintf(&b, "token: %s\n%s", p.Token, caSection(p.CA))
 	b.WriteString(`
 # Flags override these settings.
 listen: ` + DefaultProxyListen + `
@@ -193,4 +212,31 @@ listen: ` + DefaultProxyListen + `
 #   listen: 127.0.0.1:7481        # /health and /metrics
 `)
 	return []byte(b.String())
+}
+
+func caSection(ca string) string {
+	return "ca: |\n  " + strings.ReplaceAll(strings.TrimSpace(ca), "\n", "\n  ") + "\n"
+}
+
+// proxyCASection matches the key ca, and the indented lines after it.
+var proxyCASection = regexp.MustCompile(`(?m)^["']?ca["']?[ \t]*:.*\n(\n*[ \t].*\n)*`)
+
+// WithProxyCredential returns a proxy.yaml with another token and CA. The rest keeps its comments and layout.
+func WithProxyCredential(file string, data []byte, token, ca string) ([]byte, error) {
+	want, err := ParseProxy(file, data)
+	if err != nil {
+		return nil, err
+	}
+	text, _ := fileText(file, data)
+	text = strings.TrimRight(strings.ReplaceAll(text, "\r\n", "\n"), "\n") + "\n"
+	if want.Token != "" {
+		text, want.Token = strings.ReplaceAll(text, want.Token, token), token
+	}
+	if want.CA != "" {
+		text, want.CA = proxyCASection.ReplaceAllLiteralString(text, caSection(ca)), strings.TrimSpace(ca)+"\n"
+	}
+	if got, err := ParseProxy(file, []byte(text)); err != nil || !reflect.DeepEqual(got, want) {
+		return nil, fmt.Errorf("%s: cannot edit a file of this layout: write its keys token and ca as `holdfast proxy issue` does", file)
+	}
+	return []byte(text), nil
 }

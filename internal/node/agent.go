@@ -53,6 +53,7 @@ type agent struct {
 	recovery   *recovery.Recoverer
 	status     *status.Reporter
 	reload     *reloader
+	rotator    rotator
 	admin      *commands.Admin
 	proxies    *proxyLink
 	upgrade    *upgrade.Upgrader

@@ -71,6 +71,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 		}
 	}
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
+	a.rotator = rotator{a, identity, mux}
 	a.reload = &reloader{Process: p, host: a.host, inst: a.inst, archive: a.archive}
 	a.assembleOperations(progress)
 	a.store.CheckSystem = a.startup.CheckSystem

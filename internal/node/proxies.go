@@ -155,19 +155,30 @@ func (l *proxyLink) Update() protocol.Update {
 	return u
 }
 
-// serveAdmin issues, revokes and lists credentials.
-func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
+// update changes the credentials in the cluster state.
+func (l *proxyLink) update(ctx context.Context, change func([]cluster.ProxyCredential) ([]cluster.ProxyCredential, error)) ([]cluster.ProxyCredential, error) {
 	state, err := l.store.Update(ctx, func(s *cluster.ClusterState) (err error) {
-		s.Proxies, err = changeProxies(s.Proxies, q)
+		s.Proxies, err = change(s.Proxies)
 		return process.Refusal(err)
 	})
+	if err == nil {
+		l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
+	}
+	return state.Proxies, err
+}
+
+// serveAdmin issues, revokes and lists credentials.
+func (l *proxyLink) serveAdmin(ctx context.Context, q api.ProxyRequest) (out api.ProxyReply) {
+	all, err := l.update(ctx, func(all []cluster.ProxyCredential) ([]cluster.ProxyCredential, error) { return changeProxies(all, q) })
 	out.Reply = store.ReplyOf(err)
 	if err != nil {
 		return out
 	}
-	l.Tell(cluster.Applied{Version: state.Version, Epoch: state.Epoch})
-	for _, c := range state.Proxies {
-		out.Credentials = append(out.Credentials, api.ProxyCredential{Name: c.Name, Roles: c.Roles})
+	for _, c := range all {
+		listed := slices.ContainsFunc(out.Credentials, func(other api.ProxyCredential) bool { return other.Name == c.Name })
+		if !listed { // it has two tokens during a rotation
+			out.Credentials = append(out.Credentials, api.ProxyCredential{Name: c.Name, Roles: c.Roles})
+		}
 	}
 	for _, h := range l.Roster.Current().Hosts {
 		out.Agents = append(out.Agents, h.Address)

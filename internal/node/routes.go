@@ -91,6 +91,7 @@ func (a *agent) adminRoutes() http.Handler {
 	mux.HandleFunc("POST "+api.PathUpgrade, server.FromAdmin(a.upgrade.Serve))
 	mux.HandleFunc("POST "+api.PathRollback, server.FromAdmin(a.rollback.Serve))
 	mux.HandleFunc("POST "+api.PathProxies, server.FromAdmin(a.proxies.serveAdmin))
+	mux.HandleFunc("POST "+api.PathRotate, server.FromAdmin(a.rotator.serve))
 	mux.HandleFunc("POST "+api.PathDisconnect, server.FromAdmin(a.admin.Disconnect))
 	mux.HandleFunc("POST "+api.PathNotifyTest, server.FromAdmin(a.status.Notifications.ServeTest))
 	mux.HandleFunc("POST /command", func(w http.ResponseWriter, r *http.Request) {

@@ -106,6 +106,7 @@ func (p *proxy) report() protocol.Report {
 		Epoch: s.top.term.Epoch, Primary: s.top.primary, Problem: p.unhealthy(s), Waiting: int(p.waiting.used.Load()),
 		Sessions: s.sessions[portWrite] + s.sessions[portRead] + s.sessions[portPooled]}
 	r.Blocked = p.dialError(s.top) != nil
+	p.credential.Load().describe(&r)
 	if c.Token != "" { // a proxy with a member's certificate reads that member's list
 		r.Agents = c.Agents[:min(len(c.Agents), maxReportedAgents)]
 	}
@@ -131,6 +132,7 @@ func (p *proxy) monitor(ctx context.Context) {
 	for problems := 0; wait.Sleep(ctx, monitorInterval); {
 		p.router.checkLag()
 		p.certificate.reload(time.Now())
+		p.reloadCredential()
 		s := p.router.state()
 		p.probePrimary(ctx, s.top)
 		if problem := p.unhealthy(s); problem == "" {

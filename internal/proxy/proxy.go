@@ -25,9 +25,10 @@ import (
 
 // Options configure Run.
 type Options struct {
-	Config    *config.Proxy               // validated
-	TLS       func() (*tls.Config, error) // verifies agents; called for each connection
-	StateFile string                      // its directory also holds the pool's long statements
+	Config    *config.Proxy                 // validated
+	TLS       func() (*tls.Config, error)   // for a member's certificate, in place of Config.CA; called for each connection
+	Reload    func() (*config.Proxy, error) // reads the files again; may be nil
+	StateFile string                        // its directory also holds the pool's long statements
 	HTTPToken string
 	Host      string
 	Version   string
@@ -49,6 +50,7 @@ type proxy struct {
 	relay       *relay.Relay
 	pool        *pool.Pool // nil without pooling
 	metrics     metrics
+	credential  atomic.Pointer[heldCredential]
 	certificate *certificate
 	clientTLS   *tls.Config
 	refusalLog  atomic.Int64 // the last five-second interval in which a refusal was logged
@@ -138,6 +140,7 @@ func Run(ctx context.Context, o Options) error {
 func newProxy(ctx context.Context, o Options) (_ *proxy, err error) {
 	c := o.Config
 	p := &proxy{o: o, log: o.Log}
+	p.useCredential(credential{c.Token, c.CA})
 	p.holdTimeout, _ = config.ParseDuration(c.HoldTimeout)
 	maxLag, _ := config.ParseBytes(c.MaxLag)
 	top, err := loadState(o.StateFile)

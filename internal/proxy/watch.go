@@ -102,6 +102,7 @@ func (p *proxy) watch(ctx context.Context, address string) {
 
 // follow applies an agent's updates until the connection fails. heard reports whether one was applied.
 func (p *proxy) follow(ctx context.Context, address string) (heard bool, err error) {
+	token := p.credential.Load().Token
 	conn, err := p.dialAgent(ctx, address)
 	if err != nil {
 		return false, err
@@ -112,7 +113,7 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 	var sender sync.WaitGroup
 	defer sender.Wait()
 	defer stop()
-	sender.Go(func() { p.sendReports(sending, conn) })
+	sender.Go(func() { p.sendReports(sending, conn, token) })
 
 	for lines := protocol.Lines(conn, protocol.MaxUpdate); ; heard = true {
 		_ = conn.SetReadDeadline(time.Now().Add(protocol.Timeout))
@@ -120,6 +121,8 @@ func (p *proxy) follow(ctx context.Context, address string) (heard bool, err err
 		switch {
 		case err != nil:
 			return heard, cause(err)
+		case u.Refusal != nil && token != p.credential.Load().Token:
+			return heard, errors.New("the token was replaced")
 		case u.Refusal != nil:
 			return heard, p.refused(from, u)
 		case u.Protocol != protocol.Version:
@@ -153,12 +156,12 @@ func (p *proxy) refused(from cluster.Identity, u protocol.Update) error {
 }
 
 // sendReports writes the hello and the reports, and closes conn when ctx ends.
-func (p *proxy) sendReports(ctx context.Context, conn *tls.Conn) {
+func (p *proxy) sendReports(ctx context.Context, conn *tls.Conn, token string) {
 	defer conn.NetConn().Close() //nolint:errcheck // also ends the reader
 	out := json.NewEncoder(conn)
 	_ = conn.SetWriteDeadline(time.Now().Add(protocol.Timeout))
 	_, changed := p.router.view()
-	err := out.Encode(protocol.Hello{Protocol: protocol.Version, Token: p.o.Config.Token, Report: p.report()})
+	err := out.Encode(protocol.Hello{Protocol: protocol.Version, Token: token, Report: p.report()})
 	for err == nil {
 		select {
 		case <-changed:
@@ -189,7 +192,7 @@ func (p *proxy) dialAgent(ctx context.Context, address string) (*tls.Conn, error
 }
 
 func (p *proxy) dialAgentAt(ctx context.Context, address string) (*tls.Conn, error) {
-	conf, err := p.o.TLS()
+	conf, err := p.agentTLS()
 	if err != nil {
 		return nil, err
 	}

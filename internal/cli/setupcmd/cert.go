@@ -14,9 +14,9 @@ import (
 
 func newCertCmd(env command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "cert", Short: "Renew a cluster's certificates", Example: "  holdfast cert renew orders",
+		Use: "cert", Short: "Renew or replace a cluster's certificates", Example: "  holdfast cert renew orders",
 	}
-	cmd.AddCommand(newCertRenewCmd(env))
+	cmd.AddCommand(newCertRenewCmd(env), newCertRotateCmd(env), newCertRotateStepCmd(env))
 	return cmd
 }
 

@@ -62,7 +62,7 @@ func (c proxyChoice) find(ctx context.Context, env command.Env, f *localnode.Age
 // override the file. Without any, it describes the one that the file alone would start.
 func (c proxyChoice) proxiesOf(ctx context.Context, env command.Env, file *config.Proxy, host string) []protocol.Proxy {
 	var running []protocol.Proxy
-	if readCredential(file) == nil {
+	if file.ReadCredential(config.ReadFile) == nil {
 		if conf, err := pki.ProxyClientTLS([]byte(file.CA)); err == nil {
 			running = slices.DeleteFunc(proxy.Running(ctx, file, conf), func(p protocol.Proxy) bool { return !p.Connected })
 		}

@@ -26,6 +26,7 @@ func newDSNCmd(command.Env) *cobra.Command             { return command.LinuxOnl
 func newNodeCmd(command.Env) *cobra.Command            { return command.LinuxOnly("node") }
 func newNotifyCmd(command.Env) *cobra.Command          { return command.LinuxOnly("notify") }
 func newProxyCmd(command.Env) *cobra.Command           { return command.LinuxOnly("proxy") }
+func newCertRotateStepCmd(command.Env) *cobra.Command  { return command.HiddenLinuxOnly("rotate-step") }
 func newNodeBackupCmd(command.Env) *cobra.Command      { return command.HiddenLinuxOnly("node-backup") }
 func newNodeGuardCmd(command.Env) *cobra.Command       { return command.HiddenLinuxOnly("node-guard") }
 

@@ -4,7 +4,6 @@ package setupcmd
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -116,45 +114,37 @@ func loadProxyFile(env command.Env, file string) (*config.Proxy, error) {
 	return nil, nil
 }
 
-// readCredential reads the files that replace the token and the CA.
-func readCredential(c *config.Proxy) error {
-	for path, value := range map[string]*string{c.TokenFile: &c.Token, c.CAFile: &c.CA} {
-		if text, err := config.ReadFile(path); err == nil {
-			*value = strings.TrimSpace(string(text))
-		} else if path != "" {
-			return fmt.Errorf("read the proxy's credential: %w", err)
-		}
-	}
-	return nil
-}
-
 func proxyOptions(env command.Env, file, state string) (o proxy.Options, err error) {
 	if o.Config, err = loadProxyFile(env, file); err != nil {
 		return o, err
 	}
 	state = cmp.Or(state, env.Getenv("STATE_DIRECTORY"))
 	if o.Config != nil {
-		if err := readCredential(o.Config); err != nil {
+		if err := o.Config.ReadCredential(config.ReadFile); err != nil {
 			return o, err
 		}
-		o.TLS = func() (*tls.Config, error) { return pki.ProxyClientTLS([]byte(o.Config.CA)) }
+		_, err = pki.ProxyClientTLS([]byte(o.Config.CA))
 		if home := env.Getenv("HOME"); home != "" || env.Getenv("XDG_STATE_HOME") != "" {
 			state = cmp.Or(state, filepath.Join(cmp.Or(env.Getenv("XDG_STATE_HOME"), filepath.Join(home, ".local", "state")), "holdfast"))
 		}
 	} else {
-		c, err := localnode.LoadConfig(env, file)
-		if err != nil {
+		var c *config.Node
+		if c, err = localnode.LoadConfig(env, file); err != nil {
 			return o, err
 		}
 		o.Config, o.TLS = memberProxy(c)
 		state = cmp.Or(state, c.State)
+		_, err = o.TLS()
 	}
-	if _, err := o.TLS(); err != nil {
+	if err != nil {
 		return o, fmt.Errorf("%w; `holdfast proxy issue NAME` on a member writes a file that needs no other", err)
 	}
-	// A cluster that is created again issues other tokens, and so does not meet this one's epochs.
-	id := sha256.Sum256([]byte(o.Config.Token))
-	o.StateFile = filepath.Join(cmp.Or(state, "/var/lib/holdfast"), fmt.Sprintf("proxy-%s-%x.json", o.Config.Cluster, id[:4]))
+	state = cmp.Or(state, "/var/lib/holdfast")
+	o.StateFile = proxy.StateFile(state, o.Config)
+	if o.TLS == nil {
+		frozen := env.Getenv("CREDENTIALS_DIRECTORY") != "" && env.Getenv("STATE_DIRECTORY") != ""
+		o.Reload = proxy.Reloader(cmp.Or(file, env.Getenv("HOLDFAST_CONFIG")), o.StateFile, frozen)
+	}
 	o.Version = env.Version
 	o.Host, _ = os.Hostname()
 	return o, nil

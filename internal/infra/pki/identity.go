@@ -1,8 +1,10 @@
 package pki
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -32,7 +34,7 @@ type Authority struct{ *CA }
 
 // NewAuthority creates a cluster's CA.
 func NewAuthority(cluster string, now time.Time, valid time.Duration) (*Authority, error) {
-	ca, err := NewCA(cluster+" register authority", now.Add(-clockSkew), now.Add(valid))
+	ca, err := NewCA(cluster+authoritySuffix, now.Add(-clockSkew), now.Add(valid))
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +76,7 @@ func (a *Authority) Issue(node string, now time.Time, valid time.Duration) (Iden
 
 // MemberID returns the ID given to IssueMember. It is empty for an initial member.
 func (i Identity) MemberID() string {
-	pair, err := tls.X509KeyPair(i.CertPEM, i.KeyPEM)
+	pair, err := i.keyPair()
 	if err != nil {
 		return ""
 	}
@@ -124,10 +126,20 @@ func LoadIdentity(dir string) (Identity, error) {
 	return i, nil
 }
 
+// keyPair takes the key that fits the certificate. There are two after an interrupted LiveIdentity.Switch.
+func (i Identity) keyPair() (tls.Certificate, error) {
+	pair, err := tls.X509KeyPair(i.CertPEM, i.KeyPEM)
+	if _, rest := pem.Decode(i.KeyPEM); err != nil && len(rest) < len(i.KeyPEM) && bytes.Contains(rest, []byte("PRIVATE KEY")) {
+		i.KeyPEM = rest
+		return i.keyPair()
+	}
+	return pair, err
+}
+
 // TLS is the configuration for both ends of every connection: TLS 1.3, and
 // mutual authentication against the cluster CA.
 func (i Identity) TLS() (*tls.Config, error) {
-	pair, err := tls.X509KeyPair(i.CertPEM, i.KeyPEM)
+	pair, err := i.keyPair()
 	if err != nil {
 		return nil, fmt.Errorf("read this node's certificate: %w", err)
 	}
@@ -142,6 +154,8 @@ func (i Identity) TLS() (*tls.Config, error) {
 		ServerName:   serverName,
 		ClientCAs:    pool,
 		ClientAuth:   tls.RequireAndVerifyClientCert,
+
+		SessionTicketsDisabled: true, // a ticket would outlast the CA that admitted its holder
 	}, nil
 }
 

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,6 +23,7 @@ type parsedIdentity struct {
 	Identity
 	conf     *tls.Config
 	ca, leaf *x509.Certificate
+	trusted  []Generation
 }
 
 func parseIdentity(id Identity) (*parsedIdentity, error) {
@@ -34,7 +35,9 @@ func parseIdentity(id Identity) (*parsedIdentity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read CA certificate: %w", err)
 	}
-	return &parsedIdentity{id, conf, cas[0], conf.Certificates[0].Leaf}, nil
+	leaf := conf.Certificates[0].Leaf
+	issuer := slices.IndexFunc(cas, func(ca *x509.Certificate) bool { return bytes.Equal(ca.RawSubject, leaf.RawIssuer) })
+	return &parsedIdentity{id, conf, cas[max(issuer, 0)], leaf, Generations(id.CAPEM)}, nil
 }
 
 func (p *parsedIdentity) verify(cert *x509.Certificate) error {
@@ -113,8 +116,8 @@ func (l *LiveIdentity) successor(id Identity) (*parsedIdentity, error) {
 	switch old := l.current.Load(); {
 	case err != nil:
 		return nil, err
-	case !bytes.Equal(next.ca.RawSubjectPublicKeyInfo, old.ca.RawSubjectPublicKeyInfo):
-		return nil, errors.New("ca.crt belongs to another cluster")
+	case !SameCluster(next.CAPEM, old.CAPEM):
+		return nil, ErrOtherCluster
 	case next.leaf.Subject.String() != old.leaf.Subject.String():
 		return nil, fmt.Errorf("node.crt is for %s, but this member is %s", next.leaf.Subject, old.leaf.Subject)
 	}

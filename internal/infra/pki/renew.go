@@ -75,13 +75,20 @@ func (a *Authority) Extend(notAfter time.Time) (*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	ca.CertPEM = append(ca.CertPEM, OriginalCA(a.CertPEM)...)
+	if decodeFirstCA(a.CertPEM) != nil { // the original one must not be trusted again
+		ca.CertPEM = append(ca.CertPEM, encodeFirstCA(a.CertPEM)...)
+	} else {
+		ca.CertPEM = append(ca.CertPEM, OriginalCA(a.CertPEM)...)
+	}
 	return &Authority{ca}, nil
 }
 
-// OriginalCA returns ca.crt as it was before any renewal. The initial Raft voter IDs derive
-// from these bytes.
+// OriginalCA returns ca.crt as it was before any renewal or rotation. The initial Raft voter IDs
+// derive from these bytes.
 func OriginalCA(caPEM []byte) []byte {
+	if first := decodeFirstCA(caPEM); first != nil {
+		return first
+	}
 	if _, rest := pem.Decode(caPEM); bytes.Contains(rest, []byte("-----BEGIN CERTIFICATE-----")) {
 		return rest
 	}

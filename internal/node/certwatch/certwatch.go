@@ -82,6 +82,17 @@ func (c *Watcher) Install(r pki.Renewal) error {
 	return nil
 }
 
+// Apply makes Postgres follow a step of a rotation.
+func (c *Watcher) Apply() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.inst == nil {
+		return nil
+	}
+	server, _ := c.serverCertificate()
+	return c.inst.UpdateCertificates(server)
+}
+
 // Run checks the certificates until ctx ends.
 func (c *Watcher) Run(ctx context.Context) {
 	for {
@@ -104,18 +115,24 @@ func (c *Watcher) check() {
 }
 
 // updatePostgres returns the text of alarm.ServerCert. The caller holds c.mu.
-func (c *Watcher) updatePostgres() (problem string) {
+func (c *Watcher) updatePostgres() string {
+	server, problem := c.serverCertificate()
+	if err := c.inst.UpdateCertificates(server); err != nil {
+		return "cannot update the certificates of Postgres: " + err.Error()
+	}
+	return problem
+}
+
+// serverCertificate returns the user's certificate, or why Postgres cannot use it. The caller holds c.mu.
+func (c *Watcher) serverCertificate() (server *pki.ServerCertificate, problem string) {
 	const fallback = "Postgres uses a built-in certificate, which sslmode=verify-full rejects; fix postgres.tls and run `holdfast config reload`: "
-	server := c.server.Load()
+	server = c.server.Load()
 	if c.serverErr != nil {
 		problem = fallback + c.serverErr.Error()
 	} else if server != nil && time.Until(server.NotAfter) < serverCertMargin {
 		server, problem = nil, fallback+"the certificate has expired"
 	}
-	if err := c.inst.UpdateCertificates(server); err != nil {
-		return "cannot update the certificates of Postgres: " + err.Error()
-	}
-	return problem
+	return server, problem
 }
 
 // List returns the expiry of each certificate. It never waits for I/O.

@@ -38,7 +38,7 @@ func assemble(cfg Config, user pgenv.User) *Instance {
 	en := pgenv.New(ctx, cfg.environment(), user, cfg.Log)
 	i := &Instance{cfg: cfg, env: en, cancel: cancel, work: worker.NewQueue(ctx, &en.Background), order: &worker.EventOrder{}, observed: &observed.State{}}
 
-	i.certs = &certs.CA{Env: en}
+	i.certs = &certs.CA{Env: en, Generations: cfg.Generations}
 	i.config = pgconf.New(en, cfg.Own)
 	i.serverLog = &postmaster.Log{Env: en}
 	i.postmaster = postmaster.New(en, i.config)

@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/instance/catchup"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/instance/peer"
@@ -47,6 +48,8 @@ type Config struct {
 	pgconf.Own
 	// Peer is where another node's Postgres listens.
 	Peer func(cluster.NodeID) (peer.Endpoint, bool) `json:"-"`
+	// Generations is pki.LiveIdentity.Generations. It is nil in a process that never starts Postgres.
+	Generations func() (pki.Generation, []pki.Generation) `json:"-"`
 	// MemberIDs returns the members that may replicate, with their IDs. Nil admits every initial member.
 	MemberIDs func() map[cluster.NodeID]string `json:"-"`
 	// Credential requests a replication credential from another node's agent.

@@ -88,6 +88,9 @@ func (i *Instance) ServerRoots() []byte { return i.certs.ServerRoots() }
 func (i *Instance) UpdateCertificates(server *pki.ServerCertificate) error {
 	return i.settings.UpdateCertificates(server)
 }
+func (i *Instance) EndOldReplicationSession(ctx context.Context) (bool, error) {
+	return i.settings.EndOldReplicationSession(ctx)
+}
 func (i *Instance) ReplicationCAExpiry() time.Time { return i.certs.Expiry() }
 func (i *Instance) RevokeReplication(ctx context.Context, slots []string) error {
 	return i.settings.RevokeReplication(ctx, slots)

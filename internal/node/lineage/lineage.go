@@ -4,10 +4,7 @@ package lineage
 
 import (
 	"crypto/sha256"
-	"crypto/x509"
 	"encoding/binary"
-	"encoding/pem"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"sync/atomic"
@@ -104,19 +101,11 @@ func FounderID(ca []byte, node string) uint64 {
 	return max(1, binary.BigEndian.Uint64(h.Sum(nil))>>1)
 }
 
-// ArchiveOwner identifies a cluster by its CA's public key. A restored copy has another.
+// ArchiveOwner returns the pki.ClusterID of this node's cluster.
 func ArchiveOwner(c *config.Node) (string, error) {
 	id, err := pki.LoadIdentity(c.Identity)
 	if err != nil {
 		return "", err
 	}
-	block, _ := pem.Decode(id.CAPEM)
-	if block == nil {
-		return "", errors.New("ca.crt holds no certificate")
-	}
-	ca, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
-		return "", fmt.Errorf("parse ca.crt: %w", err)
-	}
-	return fmt.Sprintf("%.16x", sha256.Sum256(ca.RawSubjectPublicKeyInfo)), nil
+	return pki.ClusterID(id.CAPEM)
 }

@@ -70,8 +70,10 @@ type Process struct {
 	Log      *slog.Logger
 	Alarms   *alarm.Board       // alarms raised outside the core
 	Roster   *membership.Roster // the current members; Config.Members may be outdated
-	Lineage  *lineage.File
-	Release  pgversion.File
+
+	generations func() (pki.Generation, []pki.Generation) // nil until LoadIdentity
+	Lineage     *lineage.File
+	Release     pgversion.File
 
 	recovering, checkLinks atomic.Bool
 
@@ -122,7 +124,7 @@ func (p *Process) LoadIdentity() (*pki.LiveIdentity, error) {
 	if n := nodeName(identity.TLS()); n != p.Config.Node {
 		return nil, fmt.Errorf("%w: the certificate in %s is for node %q, but the configuration is for node %q", ErrRefused, p.Config.Identity, n, p.Config.Node)
 	}
-	p.MemberID, p.CA = id.MemberID(), pki.OriginalCA(id.CAPEM)
+	p.MemberID, p.CA, p.generations = id.MemberID(), pki.OriginalCA(id.CAPEM), identity.Generations
 	if !p.Roster.Current().Admits(p.OwnHost().Identity) {
 		return nil, ErrRemovedEarlier
 	}
@@ -156,7 +158,7 @@ func (p *Process) InstanceConfig() instance.Config {
 			host, port := SplitAddress(p.Platform().Resolve(m.Postgres))
 			return peer.Endpoint{Host: host, Port: port}, ok && !m.Witness
 		},
-		InPod: p.Options.Platform != nil, MemberIDs: p.memberIDs, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
+		InPod: p.Options.Platform != nil, MemberIDs: p.memberIDs, Generations: p.generations, Exe: p.Options.Exe, Log: p.Log, Alarms: p.Alarms,
 	}
 }
 

@@ -118,12 +118,15 @@ func (h *Hub) serve(ctx context.Context, raw net.Conn, authenticated func()) {
 
 // printable keeps a proxy's text from controlling the terminal that shows the status.
 func printable(r protocol.Report) protocol.Report {
-	fields := []*string{&r.ID, &r.Host, &r.Version, &r.Listen, &r.ReadListen, &r.DirectListen, &r.Primary, &r.Problem}
+	fields := []*string{&r.ID, &r.Host, &r.Version, &r.Listen, &r.ReadListen, &r.DirectListen, &r.Primary, &r.Problem, &r.TokenID}
 	if r.Pooler != nil {
 		fields = append(fields, &r.Pooler.Version)
 	}
 	for i := range r.Refusals {
 		fields = append(fields, &r.Refusals[i])
+	}
+	for i := range r.Trusts {
+		fields = append(fields, &r.Trusts[i])
 	}
 	for i := range r.Agents {
 		fields = append(fields, &r.Agents[i])

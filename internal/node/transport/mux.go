@@ -6,8 +6,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"time"
+	"weak"
 )
 
 // The first byte of a connection, before TLS, selects the protocol. Proxies may authenticate with
@@ -36,6 +38,9 @@ type Mux struct {
 	work  sync.WaitGroup
 	ctx   context.Context
 	end   context.CancelFunc
+
+	mu       sync.Mutex
+	accepted []weak.Pointer[net.TCPConn] // their owners close them, and do not say so
 }
 
 // feed is a net.Listener of the connections of one kind.
@@ -68,8 +73,31 @@ func (m *Mux) accept() {
 			}
 			continue
 		}
+		m.remember(c)
 		m.work.Go(func() { m.part(c) })
 	}
+}
+
+func (m *Mux) remember(c net.Conn) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.accepted) == cap(m.accepted) {
+		m.accepted = slices.DeleteFunc(m.accepted, func(p weak.Pointer[net.TCPConn]) bool { return p.Value() == nil })
+	}
+	tcp, _ := c.(*net.TCPConn)
+	m.accepted = append(m.accepted, weak.Make(tcp))
+}
+
+// CloseAccepted closes every connection that was accepted so far, so that its peer must authenticate again.
+func (m *Mux) CloseAccepted() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.accepted {
+		if c := p.Value(); c != nil {
+			_ = c.Close()
+		}
+	}
+	m.accepted = nil
 }
 
 func (m *Mux) part(c net.Conn) {

@@ -62,9 +62,9 @@ type Layout struct {
 // ErrExists means that the output directory exists. Keys are never overwritten.
 var ErrExists = errors.New("already exists")
 
-// certificateLifetime is long because an outage from a forgotten renewal is a
+// CertificateLifetime is long because an outage from a forgotten renewal is a
 // greater risk than an old key that only the cluster's own hosts hold.
-const certificateLifetime = 10 * 365 * 24 * time.Hour
+const CertificateLifetime = 10 * 365 * 24 * time.Hour
 
 // CAKeyPath returns the path of the CA key that Write saves in out.
 func CAKeyPath(out string) string { return filepath.Join(out, pki.CAKeyFile) }
@@ -90,7 +90,7 @@ func (s Spec) Write(out string) (err error) {
 		}
 	}()
 	now := time.Now()
-	ca, err := pki.NewAuthority(s.Name, now, certificateLifetime)
+	ca, err := pki.NewAuthority(s.Name, now, CertificateLifetime)
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (s Spec) Write(out string) (err error) {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return err
 		}
-		id, err := ca.Issue(m.Name, now, certificateLifetime)
+		id, err := ca.Issue(m.Name, now, CertificateLifetime)
 		if err != nil {
 			return err
 		}

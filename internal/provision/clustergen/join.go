@@ -60,11 +60,11 @@ func (j Join) Write(spec string) (*config.Node, error) {
 		}
 		return nil, fmt.Errorf("%s %w: choose another name, or add --replace if %s is not a member now", dir, ErrExists, c.Node)
 	}
-	id, err := ca.IssueMember(c.Node, strings.ToLower(rand.Text()[:12]), time.Now(), certificateLifetime)
+	id, err := ca.IssueMember(c.Node, strings.ToLower(rand.Text()[:12]), time.Now(), CertificateLifetime)
 	if err != nil {
 		return nil, err
 	}
-	return c, installNode(dir, id, text)
+	return c, InstallNode(dir, id, text)
 }
 
 func readNode(path string) (*config.Node, error) {
@@ -221,18 +221,26 @@ func sameJoin(dir string, c *config.Node) bool {
 	return was == self && !slices.ContainsFunc(old.Differs(c), func(key string) bool { return key != "members" && key != "cross_zone" })
 }
 
-// installNode creates dir in one step. An existing one moves to .replaced, so no key is lost.
-func installNode(dir string, id pki.Identity, nodeYAML []byte) error {
-	parent := filepath.Dir(dir)
-	tmp, err := os.MkdirTemp(parent, ".join-")
+// InstallNode writes a node's directory; see CreateDir.
+func InstallNode(dir string, id pki.Identity, nodeYAML []byte) error {
+	return CreateDir(dir, func(tmp string) error {
+		if err := id.Save(tmp); err != nil {
+			return err
+		}
+		return atomicfile.Write(filepath.Join(tmp, "node.yaml"), nodeYAML, 0o600)
+	})
+}
+
+// CreateDir makes dir appear in one step, with what fill has written. An existing one moves to
+// .replaced, so no key is lost.
+func CreateDir(dir string, fill func(tmp string) error) error {
+	parent := filepath.Dir(filepath.Clean(dir))
+	tmp, err := os.MkdirTemp(parent, ".new-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(tmp) //nolint:errcheck // gone after the rename
-	if err := id.Save(tmp); err != nil {
-		return err
-	}
-	if err := atomicfile.Write(filepath.Join(tmp, "node.yaml"), nodeYAML, 0o600); err != nil {
+	if err := fill(tmp); err != nil {
 		return err
 	}
 	if _, err := os.Stat(dir); err == nil {

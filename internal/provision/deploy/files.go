@@ -9,7 +9,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -27,38 +26,6 @@ type file struct {
 	hostSum  string   // empty if the host lacks it
 }
 
-const programMode = 0o755
-
-func namedFiles(c *config.Node) (files []*file) {
-	add := func(key, name string, mode fs.FileMode) {
-		name = path.Clean(name)
-		if path.IsAbs(name) && !slices.ContainsFunc(files, func(f *file) bool { return f.path == name }) {
-			files = append(files, &file{key: key, path: name, mode: mode})
-		}
-	}
-	// Secrets come first, because one PEM file can hold a key and its certificate.
-	add("postgres.tls.key", c.Postgres.TLS.Key, 0o600)
-	add("http.token", c.HTTP.Token, 0o600)
-	add("notify.email.password_file", c.Notify.Email.PasswordFile, 0o600)
-	add("archive.credentials_file", c.Archive.CredentialsFile, 0o600)
-	add("archive.age_identity_file", c.Archive.AgeIdentityFile, 0o600)
-	add("archive.copy_to.credentials_file", c.Archive.CopyTo.CredentialsFile, 0o600)
-	add("postgres.tls.cert", c.Postgres.TLS.Cert, 0o644)
-	add("postgres.tls.ca", c.Postgres.TLS.CA, 0o644)
-	add("archive.ca_file", c.Archive.CAFile, 0o644)
-	add("archive.copy_to.ca_file", c.Archive.CopyTo.CAFile, 0o644)
-	add("from_archive.credentials_file", c.FromArchive.CredentialsFile, 0o600)
-	add("from_archive.age_identity_file", c.FromArchive.AgeIdentityFile, 0o600)
-	add("from_archive.ca_file", c.FromArchive.CAFile, 0o644)
-	if hook := c.Hooks.OnRoleChange; len(hook) > 0 {
-		add("hooks.on_role_change", hook[0], programMode)
-	}
-	if command := c.Notify.Command; len(command) > 0 {
-		add("notify.command", command[0], programMode)
-	}
-	return files
-}
-
 // inIdentity returns a path on the host relative to the node's configuration directory.
 func (n *node) inIdentity(name string) (relative string, inside bool) {
 	return strings.CutPrefix(name, path.Clean(n.config.Identity)+"/")
@@ -67,11 +34,13 @@ func (n *node) inIdentity(name string) (relative string, inside bool) {
 // findFiles looks on this machine for each file that node.yaml names.
 func (d *Deployment) findFiles(n *node) error {
 	caKey, _ := os.Stat(filepath.Join(d.Dir, pki.CAKeyFile))
-	n.files = namedFiles(n.config)
+	for _, f := range n.config.NamedFiles() {
+		n.files = append(n.files, &file{key: f.Key, path: f.Path, mode: f.Mode})
+	}
 	for _, f := range n.files {
 		if relative, inside := n.inIdentity(f.path); inside {
 			f.searched = []string{filepath.Join(n.dir, relative), filepath.Join(d.Dir, relative)}
-		} else if f.mode != programMode { // this machine's programs may not run there
+		} else if f.mode != config.ProgramMode { // this machine's programs may not run there
 			f.searched = []string{f.path}
 		}
 		for _, source := range f.searched {

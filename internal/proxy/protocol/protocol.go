@@ -51,6 +51,9 @@ type Report struct {
 	Pooler       *Pooler `json:"pooler,omitempty"`
 
 	Agents []string `json:"agents,omitempty"` // as its proxy.yaml listed them at its start
+	// These describe the credential for its next connection. 1.0 and a proxy with a member's certificate send none.
+	TokenID string   `json:"token_id,omitempty"`
+	Trusts  []string `json:"trusts,omitempty"` // the pki.Generation of each CA
 
 	Epoch    uint64 `json:"epoch"`
 	Primary  string `json:"primary,omitempty"`
@@ -162,6 +165,9 @@ func HashToken(token string) string {
 	sum := sha256.Sum256([]byte(token))
 	return hex.EncodeToString(sum[:])
 }
+
+// TokenID tells tokens apart without revealing them.
+func TokenID(token string) string { return HashToken(token)[:8] }
 
 // Lines splits a connection into messages of at most limit bytes.
 func Lines(r io.Reader, limit int) *bufio.Scanner {

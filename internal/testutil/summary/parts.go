@@ -147,6 +147,7 @@ var parts = map[string]part{
 	"systemd": {parallel: 1, guards: []guard{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
 		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
+		{"a new CA under load", in("e2e/servers", "CertRotate")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
 		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade MinorReleaseInTheDefaultMode")},
 	}},

@@ -6,9 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +14,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // CA is this node's own CA. Its Postgres accepts replication only with a
@@ -25,46 +21,14 @@ import (
 // directory and is never cloned.
 type CA struct {
 	*pgenv.Env
+	Generations func() (issuer pki.Generation, trusted []pki.Generation) // of the cluster's CA; may be nil
 
-	ca      atomic.Pointer[pki.CA]
+	current atomic.Pointer[authorities]
 	server  atomic.Pointer[pki.ServerCertificate] // the user's own, or nil
 	filesMu sync.Mutex                            // held across writes to tmpfs
 }
 
-const replicationCAFile = "replication-ca.crt"
-
 const certYears = 20
-
-// Load reads the CA from the state directory, or creates it.
-func (rc *CA) Load() error {
-	certPath, keyPath := filepath.Join(rc.StateDir, replicationCAFile), filepath.Join(rc.StateDir, "replication-ca.key")
-	certPEM, certErr := os.ReadFile(certPath)
-	keyPEM, keyErr := os.ReadFile(keyPath)
-	for _, err := range []error{certErr, keyErr} {
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("read replication CA: %w", err)
-		}
-	}
-	if certErr == nil && keyErr == nil {
-		ca, err := pki.ParseCA(certPEM, keyPEM)
-		if err != nil {
-			return fmt.Errorf("replication CA is damaged (%w): remove replication-ca.* from the state directory to generate a new one", err)
-		}
-		rc.ca.Store(ca)
-		return nil
-	}
-	r := Request("holdfast-" + rc.Cluster + "-" + string(rc.Self) + "-authority")
-	ca, err := pki.NewCA(r.CommonName, r.NotBefore, r.NotAfter)
-	if err != nil {
-		return err
-	}
-	rc.ca.Store(ca)
-	// The certificate comes last: if it exists, the pair is complete.
-	if err := atomicfile.Write(keyPath, ca.KeyPEM, 0o600); err != nil {
-		return err
-	}
-	return atomicfile.Write(certPath, ca.CertPEM, 0o600)
-}
 
 // Request backdates the validity by a day to allow for clock skew.
 func Request(commonName string) pki.Request {
@@ -79,7 +43,7 @@ func (rc *CA) IssueClient(node cluster.NodeID) (Credential, error) {
 	}
 	r := Request(pgname.PeerCert(node, rc.Members()[node]))
 	r.Client = true
-	pair, err := rc.ca.Load().Issue(r)
+	pair, err := rc.current.Load().issuer.Issue(r)
 	if err != nil {
 		return Credential{}, err
 	}

@@ -25,10 +25,10 @@ func TestCredentialIsValidForOneNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !load(stateDir).ca.Load().Signed(chain[0]) {
+	if !load(stateDir).current.Load().issuer.Signed(chain[0]) {
 		t.Error("the next agent has another CA")
 	}
-	if load(t.TempDir()).ca.Load().Signed(chain[0]) {
+	if load(t.TempDir()).current.Load().issuer.Signed(chain[0]) {
 		t.Error("another node accepts the credential")
 	}
 }

@@ -11,21 +11,22 @@ import (
 )
 
 // Expiry returns when this node's replication CA expires.
-func (rc *CA) Expiry() time.Time { return rc.ca.Load().NotAfter() }
+func (rc *CA) Expiry() time.Time { return rc.current.Load().issuer.NotAfter() }
 
 // ExtendIfDue keeps the CA's key, so issued credentials stay valid.
 func (rc *CA) ExtendIfDue() error {
-	ca, now := rc.ca.Load(), time.Now()
-	if ca.NotAfter().After(now.AddDate(1, 0, 0)) {
+	next, now := *rc.current.Load(), time.Now()
+	if next.issuer.NotAfter().After(now.AddDate(1, 0, 0)) {
 		return nil
 	}
-	ca, err := ca.Extend(now.AddDate(certYears, 0, 0))
+	ca, err := next.issuer.Extend(now.AddDate(certYears, 0, 0))
 	if err != nil {
 		return err
 	}
-	rc.ca.Store(ca) // even if it cannot be saved: the next agent extends it again
+	next.issuer = ca
+	rc.current.Store(&next) // even if it cannot be saved: the next agent extends it again
 	rc.Log.Info("replication CA renewed", "expires", ca.NotAfter())
-	return atomicfile.Write(filepath.Join(rc.StateDir, replicationCAFile), ca.CertPEM, 0o600)
+	return atomicfile.Write(rc.stem(next.generation)+".crt", ca.CertPEM, 0o600)
 }
 
 // ServerRoots returns the CAs with which a standby verifies this server. The replication CA is
@@ -33,9 +34,9 @@ func (rc *CA) ExtendIfDue() error {
 // are verified by the replication CA alone.
 func (rc *CA) ServerRoots() []byte {
 	if s := rc.server.Load(); s != nil {
-		return slices.Concat(rc.ca.Load().CertPEM, s.RootPEM)
+		return slices.Concat(rc.current.Load().rootsPEM(), s.RootPEM)
 	}
-	return rc.ca.Load().CertPEM
+	return rc.current.Load().rootsPEM()
 }
 
 func (rc *CA) serverPair() (pki.KeyPair, error) {
@@ -44,7 +45,7 @@ func (rc *CA) serverPair() (pki.KeyPair, error) {
 	}
 	r := Request("holdfast-server-" + rc.Cluster + "-" + string(rc.Self))
 	r.Server, r.Hosts = true, []string{rc.Address}
-	return rc.ca.Load().Issue(r)
+	return rc.current.Load().issuer.Issue(r)
 }
 
 func (rc *CA) tlsPath(name string) string {
@@ -68,13 +69,13 @@ func (rc *CA) WriteServerFiles() error {
 	if err := rc.WriteVolatile(rc.tlsPath("server.crt"), pair.CertPEM); err != nil {
 		return err
 	}
-	return rc.WriteVolatile(rc.tlsPath("ca.crt"), rc.ca.Load().CertPEM)
+	return rc.WriteVolatile(rc.tlsPath("ca.crt"), rc.current.Load().rootsPEM())
 }
 
 // ServerFilesCurrent inspects the files, because an earlier agent may have written them.
 func (rc *CA) ServerFilesCurrent() bool {
-	ca := rc.ca.Load()
-	if caPEM, _ := rc.ReadAsPostgres(rc.tlsPath("ca.crt")); !bytes.Equal(caPEM, ca.CertPEM) {
+	cas := rc.current.Load()
+	if caPEM, _ := rc.ReadAsPostgres(rc.tlsPath("ca.crt")); !bytes.Equal(caPEM, cas.rootsPEM()) {
 		return false
 	}
 	certPEM, _ := rc.ReadAsPostgres(rc.tlsPath("server.crt"))
@@ -82,7 +83,7 @@ func (rc *CA) ServerFilesCurrent() bool {
 		return bytes.Equal(certPEM, s.CertPEM)
 	}
 	certs, err := pki.ParseCertificates(certPEM)
-	return err == nil && ca.Signed(certs[0])
+	return err == nil && cas.issuer.Signed(certs[0])
 }
 
 // UseServerCertificate sets the user's own certificate, or with nil returns to the generated one.
