@@ -13,12 +13,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 const logName = "branch.log"
@@ -27,8 +29,9 @@ const superuserSQL = `SELECT encode(convert_to(rolname, 'UTF8'), 'hex') AS super
 
 var superuserRow = regexp.MustCompile(`superuser = "([0-9a-f]+)"`)
 
-// populate restores the data and isolates it from its source.
-func (b *Branch) populate(ctx context.Context, a *archive.Archive, o restore.Options) error {
+// populate restores the data, isolates it from its source and scrubs it. It starts nothing that listens.
+func (b *Branch) populate(ctx context.Context, a *archive.Archive, options Options) error {
+	o := options.Restore
 	settings := map[string]string{"listen_addresses": "127.0.0.1", "shared_buffers": "128MB", "huge_pages": "off"}
 	maps.Copy(settings, o.Settings)
 	maps.Copy(settings, map[string]string{"port": strconv.Itoa(b.Port), "unix_socket_directories": socketDir, "cluster_name": "branch " + b.Name})
@@ -48,20 +51,34 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, o restore.Opt
 		return fmt.Errorf("find a superuser: %w", cmp.Or(err, errors.New("the database has no superuser")))
 	}
 	superuser, _ := hex.DecodeString(row[1])
+	b.DSN = fmt.Sprintf("postgresql://%s@/postgres?host=%s&port=%d", url.User(string(superuser)), socketDir, b.Port)
 	data, err := os.OpenRoot(b.Dir)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(restore.AllowLocalAccess(in, data, string(superuser)), data.Close()); err != nil {
+	defer func() { _ = data.Close() }()
+	if err := restore.AllowLocalAccess(in, data, string(superuser)); err != nil || len(options.Scrub) == 0 {
 		return err
 	}
-	b.State = Stopped
-	b.DSN = fmt.Sprintf("postgresql://%s@/postgres?host=%s&port=%d", url.User(string(superuser)), socketDir, b.Port)
-	return b.save()
+	s := &scrubber{install: in, superuser: string(superuser), scripts: options.Scrub}
+	if s.password, err = b.password(); err != nil {
+		return err
+	}
+	if o.Progress != nil {
+		o.Progress(archive.Progress{Phase: "scrubbing"})
+	}
+	if err := s.run(ctx, b.Dir); err != nil {
+		return err
+	}
+	b.Logins, b.Warnings, b.Resume = s.logins, append(b.Warnings, s.warnings...), nil
+	if err := b.admitLogins(in, data); err != nil {
+		return err
+	}
+	return b.appendSettings(tlsSettings, map[string]string{"listen_addresses": b.host()})
 }
 
-// applyPort moves a stopped branch to b.Port.
-func (b *Branch) applyPort() error {
+// appendSettings overrides settings of a stopped branch. No value may need escaping.
+func (b *Branch) appendSettings(groups ...map[string]string) error {
 	data, err := os.OpenRoot(b.Dir)
 	if err != nil {
 		return err
@@ -71,11 +88,22 @@ func (b *Branch) applyPort() error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(conf, "port = '%d'\n", b.Port)
-	b.DSN = strings.TrimRight(b.DSN, "0123456789") + strconv.Itoa(b.Port)
-	if err := cmp.Or(err, conf.Sync(), conf.Close()); err != nil {
+	var text []byte
+	for _, settings := range groups {
+		for _, name := range slices.Sorted(maps.Keys(settings)) {
+			text = fmt.Appendf(text, "%s = '%s'\n", name, settings[name])
+		}
+	}
+	_, err = conf.Write(text)
+	return errors.Join(err, conf.Sync(), conf.Close(), atomicfile.SyncDir(b.Dir))
+}
+
+// applyPort moves a stopped branch to b.Port.
+func (b *Branch) applyPort() error {
+	if err := b.appendSettings(map[string]string{"port": strconv.Itoa(b.Port)}); err != nil {
 		return err
 	}
+	b.DSN = strings.TrimRight(b.DSN, "0123456789") + strconv.Itoa(b.Port)
 	return b.save()
 }
 
@@ -93,6 +121,32 @@ func (b *Branch) start(ctx context.Context) error {
 		return fmt.Errorf("start branch %s: %w%s", b.Name, err, localpg.Excerpt(b.readEnd(logName)))
 	}
 	b.State = Running
+	return nil
+}
+
+// launch is start, through the branch's unit if it has one.
+func (b *Branch) launch(ctx context.Context) error {
+	if !b.hasUnit() {
+		return b.start(ctx)
+	}
+	if err := systemctl(ctx, "restart", b.Unit); err != nil {
+		return fmt.Errorf("start branch %s: %w%s", b.Name, err, localpg.Excerpt(b.readEnd(logName)))
+	}
+	b.State = Running
+	return nil
+}
+
+// stop takes a shutdown mode of pg_ctl.
+func (b *Branch) stop(ctx context.Context, mode string) (err error) {
+	if b.hasUnit() {
+		err = systemctl(ctx, "stop", b.Unit)
+	}
+	if err == nil && b.isRunning(ctx) {
+		err = b.pgCtl(ctx, "--mode", mode, "stop")
+	}
+	if err != nil {
+		return fmt.Errorf("stop branch %s: %w", b.Name, err)
+	}
 	return nil
 }
 
@@ -124,13 +178,16 @@ func (b *Branch) isRunning(ctx context.Context) bool {
 }
 
 func (b *Branch) remove(ctx context.Context) error {
-	if b.isRunning(ctx) {
-		if err := b.pgCtl(ctx, "--mode", "immediate", "stop"); err != nil {
-			return fmt.Errorf("stop branch %s: %w", b.Name, err)
-		}
-	}
-	if err := os.RemoveAll(b.Dir); err != nil { // before the record, so that a drop can be repeated
+	if err := b.stop(ctx, "immediate"); err != nil {
 		return err
 	}
-	return os.RemoveAll(filepath.Dir(b.Dir))
+	if err := b.removeUnit(ctx); err != nil {
+		return err
+	}
+	for _, data := range []string{firstData, secondData} { // before the record, so that a drop can be repeated
+		if err := b.removeData(data); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(b.home())
 }

@@ -135,7 +135,7 @@ func WithExitCode(err error) error {
 	case is(archive.ErrOtherCluster, archive.ErrLostCommits, restore.ErrNotEmpty, restore.ErrNoSpace, branch.ErrExists, branch.ErrBusy):
 		return command.WithCode(command.ExitRefused, err)
 	case is(bucket.ErrDenied, bucket.ErrNoBucket, archive.ErrNoArchive, archive.ErrNoBackup, archive.ErrEncrypted,
-		restore.ErrUnreachable, restore.ErrInvalid, branch.ErrNotFound):
+		restore.ErrUnreachable, restore.ErrInvalid, branch.ErrNotFound, branch.ErrScrub):
 		return command.WithCode(command.ExitUsage, err)
 	}
 	return command.InfraError(err)

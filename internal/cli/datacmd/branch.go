@@ -1,14 +1,21 @@
 package datacmd
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"io"
+	"net/netip"
+	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
@@ -57,33 +64,59 @@ func (f *branchFlags) createCmd() *cobra.Command {
 	var from archiveflags.Location
 	var recovery archiveflags.Recovery
 	var port uint16
+	var listen string
+	var scrub []string
+	var o branch.Options
 	cmd := &cobra.Command{
-		Use:     "create NAME",
-		Short:   "Restore a copy of the database and start it",
-		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"`,
-		Args:    command.WantArgs(1, 1),
+		Use:   "create NAME",
+		Short: "Restore a copy of the database and start it",
+		Long: `Restore a copy and start it on a loopback port. With --scrub, your SQL runs first, and the copy keeps only
+those databases and none of production's passwords or user mappings. Only such a copy may use --listen.`,
+		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"
+  holdfast branch create staging --from s3://backups/pg/shop --replace --scrub app=scrub.sql --listen 10.0.0.9:5500`,
+		Args: command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o := recovery.Options
-			a, err := from.OpenCurrent(cmd.Context(), o)
+			var err error
+			if o.Listen, o.Port, err = parseListen(listen, port); err != nil {
+				return err
+			}
+			if o.Scrub, err = readScrubFiles(scrub); err != nil {
+				return err
+			}
+			if _, err := os.Stat("/run/systemd/system"); err == nil && f.env.Root {
+				o.Program, _ = os.Executable() // without it, the output says that the branch does not start at boot
+			}
+			o.Restore = recovery.Options
+			a, err := from.OpenCurrent(cmd.Context(), o.Restore)
 			if err != nil {
 				return err
 			}
-			announceTarget(f.env, a, o.Target)
-			if o.BinDir == "" {
-				o.BinDir = from.BinDir(cmd.Context())
+			announceTarget(f.env, a, o.Restore.Target)
+			if o.Restore.BinDir == "" {
+				o.Restore.BinDir = from.BinDir(cmd.Context())
+			}
+			// A branch is how people read the commits of a history that their cluster has left.
+			accepted := append(slices.Clip(recovery.Accept), string(restore.OtherHistory))
+			var refused error
+			o.Accept = func(r restore.Result) error {
+				refused = archiveflags.RefuseLosses(r.Losses, accepted, "It was discarded.")
+				if refused != nil {
+					printRestoreWarnings(f.env.Stderr, r)
+				}
+				return refused
 			}
 			var done func()
-			o.Progress, done = archiveflags.Progress(f.env)
-			b, err := f.store().Create(cmd.Context(), a, args[0], int(port), o)
+			o.Restore.Progress, done = archiveflags.Progress(f.env)
+			b, err := f.store().Create(cmd.Context(), a, args[0], o)
 			done()
-			if err != nil {
+			if refused != nil {
+				return err
+			} else if err != nil {
 				return archiveflags.WithExitCode(err)
 			}
 			if err := command.PrintResult(f.env, f.asJSON, b, printBranch); err != nil {
 				return err
 			}
-			// A branch is how people read the commits of a history that their cluster has left.
-			accepted := append(slices.Clip(recovery.Accept), string(restore.OtherHistory))
 			return archiveflags.RefuseLosses(b.Losses, accepted, "Branch "+b.Name+" is kept until you drop it.")
 		},
 	}
@@ -92,13 +125,70 @@ func (f *branchFlags) createCmd() *cobra.Command {
 	recovery.RegisterTarget(cmd)
 	recovery.RegisterAcceptLoss(cmd)
 	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")
+	cmd.Flags().BoolVar(&o.Replace, "replace", false, "take the place of an earlier branch of this name, once the new one is ready")
+	cmd.Flags().StringArrayVar(&scrub, "scrub", nil, "run SQL before anybody can connect, as `DATABASE=FILE`; repeatable")
+	cmd.Flags().StringVar(&listen, "listen", "", "with --scrub: listen on this `IP[:PORT]`")
 	return cmd
 }
 
+func parseListen(listen string, port uint16) (host string, _ int, err error) {
+	if listen == "" {
+		return "", int(port), nil
+	}
+	if address, err := netip.ParseAddr(strings.Trim(listen, "[]")); err == nil && address.Zone() == "" {
+		return address.String(), int(port), nil
+	}
+	both, err := netip.ParseAddrPort(listen)
+	if err != nil || both.Addr().Zone() != "" || port != 0 && port != both.Port() {
+		return "", 0, fmt.Errorf("--listen %s: give an IP address of this host and one port, such as 10.0.0.9:5500, or 0.0.0.0:5500 for every address", listen)
+	}
+	return both.Addr().String(), int(both.Port()), nil
+}
+
+// readScrubFiles joins the files of one database in their order.
+func readScrubFiles(flags []string) (map[string][]byte, error) {
+	scripts := map[string][]byte{}
+	for _, flag := range flags {
+		database, file, _ := strings.Cut(flag, "=")
+		if database == "" || file == "" {
+			return nil, fmt.Errorf("--scrub %s: name the database and the file, as in --scrub app=scrub.sql", flag)
+		}
+		text, err := os.ReadFile(file)
+		if err == nil {
+			text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("--scrub: %w", err)
+		}
+		if len(bytes.TrimSpace(text)) == 0 {
+			return nil, fmt.Errorf("--scrub: %s is empty. If %s needs no scrubbing, write a comment that says so", file, database)
+		}
+		scripts[database] = slices.Concat(scripts[database], text, []byte("\n;\n"))
+	}
+	return scripts, nil
+}
+
 func printBranch(w io.Writer, b branch.Branch) {
-	fmt.Fprintf(w, "Branch %s is running on 127.0.0.1:%d. Roles have the same passwords as in the source.\n", b.Name, b.Port)
+	if len(b.Logins) == 0 {
+		fmt.Fprintf(w, "Branch %s is running on %s. Roles have the same passwords as in the source.\n", b.Name, b.Address())
+	} else {
+		printScrubbedBranch(w, b)
+	}
 	printRestoreWarnings(w, b.Result)
 	fmt.Fprintf(w, "Last commit from the source: %s\n\nConnect as the superuser:\n  psql %s\n", lastCommitText(b.Result), shellword.Join(b.DSN))
+}
+
+func printScrubbedBranch(w io.Writer, b branch.Branch) {
+	fmt.Fprintf(w, "Branch %s is scrubbed, and running on %s.\n\n", b.Name, b.Address())
+	for _, l := range b.Logins {
+		fmt.Fprintf(w, "  %s\n", &url.URL{Scheme: "postgresql", User: url.User(l.Role), Host: b.Address(), Path: "/" + l.Database, RawQuery: "sslmode=require"})
+	}
+	fmt.Fprintf(w, "\nThe password is in %s, and a replacement keeps it.\n", b.PasswordFile)
+	if b.Unit != "" {
+		fmt.Fprintf(w, "It starts at boot, as %s.\n", b.Unit)
+	} else {
+		fmt.Fprintf(w, "It does not start at boot, because that needs root and systemd: run `holdfast branch start %s` then.\n", b.Name)
+	}
 }
 
 func (f *branchFlags) listCmd() *cobra.Command {

@@ -103,6 +103,9 @@ func (in Install) CanRead(ctx context.Context, dir, file string) bool {
 	return runCommand(in.Command(ctx, dir, "/bin/sh", "-c", `test -r "$0"`, file)) == nil
 }
 
+// Major returns the major version.
+func (in Install) Major() int { return in.major }
+
 // Command prepares a program of BinDir, or one with an absolute path, to run in
 // dir. It gets SIGQUIT, PostgreSQL's immediate shutdown, when ctx ends.
 func (in Install) Command(ctx context.Context, dir, program string, args ...string) *exec.Cmd {

@@ -149,6 +149,7 @@ var parts = map[string]part{
 		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
 		{"a new CA under load", in("e2e/servers", "CertRotate")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
+		{"a staging branch", in("e2e/servers", "StagingSurvivesAReboot")},
 		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade MinorReleaseInTheDefaultMode")},
 	}},
 }
