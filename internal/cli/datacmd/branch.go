@@ -70,10 +70,9 @@ func (f *branchFlags) createCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Restore a copy of the database and start it",
-		Long: `Restore a copy and start it on a loopback port. With --scrub, your SQL runs first, and the copy keeps only
-those databases and none of production's passwords or user mappings. Only such a copy may use --listen.`,
+		Long: "Restore a copy and start it. With --scrub, it keeps only those databases, and none of the passwords.",
 		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"
-  holdfast branch create staging --from s3://backups/pg/shop --replace --scrub app=scrub.sql --listen 10.0.0.9:5500`,
+  holdfast branch create staging --replace --scrub app=scrub.sql --listen 10.0.0.9:5500`,
 		Args: command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var err error
@@ -125,7 +124,7 @@ those databases and none of production's passwords or user mappings. Only such a
 	recovery.RegisterTarget(cmd)
 	recovery.RegisterAcceptLoss(cmd)
 	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")
-	cmd.Flags().BoolVar(&o.Replace, "replace", false, "take the place of an earlier branch of this name, once the new one is ready")
+	cmd.Flags().BoolVar(&o.Replace, "replace", false, "replace the branch of this name, once the new one is ready")
 	cmd.Flags().StringArrayVar(&scrub, "scrub", nil, "run SQL before anybody can connect, as `DATABASE=FILE`; repeatable")
 	cmd.Flags().StringVar(&listen, "listen", "", "with --scrub: listen on this `IP[:PORT]`")
 	return cmd
