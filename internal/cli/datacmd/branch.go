@@ -70,7 +70,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Restore a copy of the database and start it",
-		Long: "Restore a copy and start it. With --scrub, it keeps only those databases, and none of the passwords.",
+		Long:  "Restore a copy and start it. With --scrub, it keeps only those databases, and none of the passwords.",
 		Example: `  holdfast branch create before-drop --from s3://backups/pg/shop --to-time "10 minutes ago"
   holdfast branch create staging --replace --scrub app=scrub.sql --listen 10.0.0.9:5500`,
 		Args: command.WantArgs(1, 1),

@@ -24,9 +24,10 @@ func TestSelfPromotions(t *testing.T) {
 		if r := Run(s, nil); r.Broken != "" {
 			t.Errorf("seed %d at %d ms: %s", s.Seed, r.At, r.Broken)
 			failures++
-			if failures == 1 {
+			switch failures {
+			case 1:
 				kept(t, Shrink(s))
-			} else if failures == 10 {
+			case 10:
 				return
 			}
 		}

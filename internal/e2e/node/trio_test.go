@@ -8,7 +8,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -80,7 +79,7 @@ func newTrioWith(t testing.TB, env []string, disk string, flags ...string) *trio
 	}
 	program := testbin.Build(t)
 	verifyDir := sharedArchive(t) // a power cut leaves a verification's files behind
-	p, err := local.New(local.Options{Binary: program, WorkDir: t.TempDir(), Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	p, err := local.New(local.Options{Binary: program, WorkDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -299,9 +299,10 @@ func testEmail(t *testing.T, mechanism string) {
 			t.Fatal(err)
 		}
 		server.AllowInsecureAuth = c.server == NoTLS
-		if c.server == StartTLS {
+		switch c.server {
+		case StartTLS:
 			server.TLSConfig = secure
-		} else if c.server == ImplicitTLS {
+		case ImplicitTLS:
 			l = tls.NewListener(l, secure)
 		}
 		go func() { _ = server.Serve(l) }()

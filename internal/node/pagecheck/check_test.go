@@ -65,10 +65,11 @@ func TestScheduledCheckGivesWay(t *testing.T) {
 		Report:     func(cluster.Pages) {},
 		Yield: func(context.Context) bool {
 			reads++
-			if reads == 1 {
+			switch reads {
+			case 1:
 				time.Sleep(firstChunk)
 				firstAt = time.Now()
-			} else if reads == 2 {
+			case 2:
 				pause <- time.Since(firstAt)
 			}
 			return true

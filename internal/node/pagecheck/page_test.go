@@ -65,9 +65,13 @@ func TestSummarize(t *testing.T) {
 func TestJudge(t *testing.T) {
 	const redo = 1000
 	of := func(p api.Page) sample { return sample{chunk: chunk{Pages: []api.Page{p}}, Redo: redo} }
-	version := func(lsn cluster.LSN, content uint32) sample { return of(api.Page{valid, lsn, content, 0, true}) }
+	version := func(lsn cluster.LSN, content uint32) sample {
+		return of(api.Page{State: valid, LSN: lsn, Content: content, Logged: true})
+	}
 	good, other, zero := version(500, 1), version(600, 2), of(api.Page{State: zeroed})
-	kin := func(lsn cluster.LSN, content uint32) sample { return of(api.Page{valid, lsn, content, 7, true}) }
+	kin := func(lsn cluster.LSN, content uint32) sample {
+		return of(api.Page{State: valid, LSN: lsn, Content: content, Identity: 7, Logged: true})
+	}
 	lagging := sample{chunk: good.chunk, Redo: 550}
 	for _, c := range []struct {
 		name  string
@@ -106,7 +110,7 @@ func TestJudge(t *testing.T) {
 }
 
 func TestDamageRemains(t *testing.T) {
-	zero, good := sample{chunk: chunk{Pages: []api.Page{{State: zeroed}}}, Redo: 9}, sample{chunk: chunk{Pages: []api.Page{{valid, 5, 1, 0, true}}}, Redo: 9}
+	zero, good := sample{chunk: chunk{Pages: []api.Page{{State: zeroed}}}, Redo: 9}, sample{chunk: chunk{Pages: []api.Page{{State: valid, LSN: 5, Content: 1, Logged: true}}}, Redo: 9}
 	gone := sample{Redo: 9}
 	for _, c := range []struct {
 		name    string
