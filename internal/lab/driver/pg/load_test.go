@@ -203,6 +203,10 @@ func TestFreeze(t *testing.T) {
 	l := newLab(t, func(c *driver.Config) { c.ProbeTimeoutMs = 300 }, s.target())
 	stood, began := standstill.Watch(t), time.Now()
 	l.must(l.c.WaitAcks(within(t, patience), 200))
+	// On a busy machine, a writer can still be connecting, and would have no write in flight.
+	eventually(t, "every writer to write", func() bool {
+		return strings.TrimSpace(s.Run("psql", "-XAt", "-d", s.DSN(), "-c", "SELECT count(DISTINCT writer) FROM ledger")) == "4"
+	})
 	frozen := time.Now()
 	s.Signal(syscall.SIGSTOP)
 	eventually(t, "writes to be given up", func() bool { return l.c.Live().Unknown >= 4 })
