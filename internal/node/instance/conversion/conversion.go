@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgupgrade"
+	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -65,7 +66,13 @@ func (c *Conversion) initdb(ctx context.Context, next *pgenv.Env) error {
 	if _, err := next.Output(next.Command(ctx, "initdb", args...)); err != nil {
 		return err
 	}
-	return c.carryConfig(next)
+	if err := c.carryConfig(next); err != nil {
+		return err
+	}
+	if sql := c.from.TemplateSQL(next.Major); sql != "" {
+		return postmaster.SingleUserIn(ctx, next, "postgres", sql+"\n")
+	}
+	return nil
 }
 
 // carryConfig links the user's files into another directory, and writes holdfast's for its version.

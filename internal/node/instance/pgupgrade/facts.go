@@ -37,6 +37,7 @@ type Facts struct {
 	RoleGrants       []undumped.Grant // that version 16 and later need
 
 	encoding, collate, ctype, provider, locale string
+	templateSQL                                string            // gives template1 its locale, if that differs from template0's
 	connections, locks                         int               // max_connections and max_locks_per_transaction
 	databaseNames                              map[string]string // by OID
 
@@ -57,6 +58,14 @@ type Database struct {
 type Extension struct {
 	Database, Name, Version string
 	Granted                 []string // its functions and relations whose privileges users have changed
+}
+
+// TemplateSQL returns the statement, if any, without which pg_upgrade of that version refuses template1's locale.
+func (f Facts) TemplateSQL(major int) string {
+	if major >= 16 {
+		return ""
+	}
+	return f.templateSQL
 }
 
 // LocaleOptions returns the options with which initdb of that version makes the same template0.
@@ -89,7 +98,9 @@ const factsSQL = `SELECT NOT pg_is_in_recovery(), pg_get_userbyid(10)::text, pg_
 	ARRAY(SELECT DISTINCT CASE WHEN item LIKE 'local%' AND library NOT LIKE '%/%' THEN '$libdir/plugins/' ELSE '' END || library
 		FROM pg_db_role_setting, unnest(setconfig) item, regexp_split_to_table(substring(item FROM '^(?:session|local)_preload_libraries=(.*)'), ',') quoted,
 		btrim(quoted, ' "') library WHERE library <> ''),
-	(SELECT setconfig FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0)
+	(SELECT setconfig FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0),
+	coalesce((SELECT format('UPDATE pg_database SET datcollate = %L, datctype = %L WHERE datname = %L', t.datcollate, t.datctype, t.datname)
+		FROM pg_database t WHERE t.datname = 'template1' AND (t.datcollate, t.datctype) <> (d.datcollate, d.datctype)), '')
 FROM pg_database d, to_jsonb(d) j WHERE datname = 'template0'`
 
 const databaseFactsSQL = `SELECT
@@ -111,7 +122,7 @@ func Inspect(ctx context.Context, superuser *pgx.ConnConfig) (f Facts, err error
 	}
 	defer func() { _ = c.Close(ctx) }()
 	if err := c.QueryRow(ctx, factsSQL).Scan(&f.Primary, &f.Superuser, &f.encoding, &f.collate, &f.ctype, &f.provider, &f.locale, &f.Size, &f.databaseNames,
-		&f.connections, &f.locks, &f.Prepared, &f.LogicalSlots, &f.Subscriptions, &f.PhysicalSlots, &f.Preloads, &f.allRoles); err != nil {
+		&f.connections, &f.locks, &f.Prepared, &f.LogicalSlots, &f.Subscriptions, &f.PhysicalSlots, &f.Preloads, &f.allRoles, &f.templateSQL); err != nil {
 		return f, err
 	}
 	databases, err := listDatabases(ctx, c)
