@@ -83,8 +83,11 @@ func (l *proxyLink) Read(ctx context.Context) (cluster.ClusterState, error) {
 
 func (l *proxyLink) Logins(ctx context.Context) (*protocol.Logins, error) {
 	roles, err := l.inst.PoolerRoles(ctx)
-	out := &protocol.Logins{Verifiers: map[string]string{}, NoLogin: map[string]string{}, Excluded: map[string]string{}}
+	out := &protocol.Logins{Verifiers: map[string]string{}, NoLogin: map[string]string{}, Excluded: map[string]string{}, LoginOf: map[string]string{}}
 	for _, r := range roles {
+		if r.LoginOf != "" {
+			out.LoginOf[r.Name] = r.LoginOf
+		}
 		switch {
 		case r.Excluded != "":
 			out.Excluded[r.Name] = r.Excluded

@@ -10,7 +10,7 @@ import (
 
 // Commands returns placeholders, because every command of the group needs a local agent.
 func Commands(command.Env) (cmds []*cobra.Command) {
-	for _, name := range []string{"status", "switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart", "acknowledge", "pages", "disk"} {
+	for _, name := range []string{"status", "switchover", "failover", "pause", "resume", "fence", "unfence", "reinit", "restart", "acknowledge", "pages", "disk", "database", "role"} {
 		cmds = append(cmds, command.LinuxOnly(name))
 	}
 	return cmds

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -38,6 +39,7 @@ func newNodePodCmd(env command.Env) *cobra.Command {
 			}
 			o.ImageMajor, _ = strconv.Atoi(env.Getenv("PG_MAJOR")) // the official images set it
 			o.OwnAppSecret = env.Getenv("POD_APP_SECRET") != ""    // an older image would refuse a new flag
+			o.AppLocale, o.AppExtensions = env.Getenv("POD_APP_LOCALE"), strings.Fields(env.Getenv("POD_APP_EXTENSIONS"))
 			return runPod(cmd.Context(), env, o)
 		},
 	}

@@ -93,6 +93,8 @@ const (
 	OpSubscriptions  MemberOp = "subscriptions"
 	OpReleaseWAL     MemberOp = "release-wal"
 	OpAcknowledge    MemberOp = "acknowledge" // Alarm
+	OpApps           MemberOp = "apps"        // on the primary
+	OpTryLocale      MemberOp = "try-locale"
 )
 
 // MemberRequest asks for an operation on Node.
@@ -102,6 +104,8 @@ type MemberRequest struct {
 	Settings cluster.Settings `json:"settings,omitzero"`
 	Role     string           `json:"role,omitempty"`
 	Alarm    alarm.Kind       `json:"alarm,omitempty"`
+	Apps     AppsRequest      `json:"apps,omitzero"`
+	Locale   string           `json:"locale,omitempty"`
 }
 
 // MemberReply is the outcome of a MemberRequest.
@@ -120,6 +124,7 @@ type MemberReply struct {
 	Acknowledged string `json:"acknowledged,omitempty"` // the text of the alarm that OpAcknowledge ended
 
 	Offer cluster.ArchiveOffer `json:"offer,omitzero"` // found by OpArchiveOffer
+	Apps  AppsReply            `json:"apps,omitzero"`
 
 	SettingsReport
 }

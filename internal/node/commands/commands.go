@@ -44,6 +44,8 @@ type Admin struct {
 	inst    *instance.Instance // nil on a witness
 	parts   Parts
 	pending pendingCommands
+
+	changingApps sync.Mutex
 }
 
 // Parts are the other parts of the agent that commands use.

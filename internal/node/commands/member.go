@@ -61,6 +61,10 @@ func (a *Admin) runMemberOp(ctx context.Context, q api.MemberRequest) (r api.Mem
 		r.Problems, r.Synced, err = a.inst.LogicalSlots(ctx)
 	case api.OpEndSessions:
 		r.Ended, r.KnowsRole, err = a.inst.EndSessions(ctx, q.Role)
+	case api.OpApps:
+		r.Apps, err = a.runApps(ctx, q.Apps)
+	case api.OpTryLocale:
+		err = a.inst.Apps().TryLocale(ctx, q.Locale)
 	case api.OpAcknowledge:
 		r.Acknowledged, err = a.acknowledge(q.Alarm)
 	case api.OpSubscriptions:

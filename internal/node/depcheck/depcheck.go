@@ -90,7 +90,7 @@ func (w *Watcher) Run(ctx context.Context) {
 	if w.inst == nil {
 		return
 	}
-	w.noteExtensions(nil) // the packages are known before Postgres runs
+	w.noteExtensions(nil, nil) // the packages are known before Postgres runs
 	for pulse.Sleep(ctx, time.Second) {
 		if pid := w.inst.ServerPID(); pid != 0 && (pid != w.scanned || time.Now().After(w.nextScan)) {
 			w.scan(ctx, pid)
@@ -122,6 +122,7 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 		w.proc.Log.Debug("cannot read the collation versions and extensions", "error", err)
 		uses, pause = append(uses, w.Uses()...), retryInterval
 		found.Extensions = append(found.Extensions, w.Extensions().InUse...)
+		found.Locales = append(found.Locales, w.Extensions().Locales...)
 		found.Preload, found.NoLocale = cmp.Or(found.Preload, w.preload), cmp.Or(found.NoLocale, w.noLocale)
 		for _, l := range w.lacking {
 			if !slices.Contains(found.Lacking, l) {
@@ -132,7 +133,7 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 	if err == nil {
 		w.unlogged.Store(new(found.Unlogged[:min(len(found.Unlogged), maxUnlogged)]))
 	}
-	w.noteExtensions(found.Extensions)
+	w.noteExtensions(found.Extensions, found.Locales)
 	w.lacking, w.preload, w.noLocale = found.Lacking, found.Preload, found.NoLocale
 	if len(w.lacking) > 0 || w.preload != "" || w.noLocale != "" { // somebody is waiting for the alarm to end
 		pause = retryInterval

@@ -56,6 +56,7 @@ type Extensions struct {
 	InUse      []string `json:"in_use,omitempty"`
 	Packages   []string `json:"packages,omitempty"`   // NAME of each installed postgresql-MAJOR-NAME
 	Unpackaged []string `json:"unpackaged,omitempty"` // in use, and from no Debian package
+	Locales    []string `json:"locales,omitempty"`    // of the C library, that the databases use
 }
 
 // Secret names a value that was left out.

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 )
 
 // This file is all that the rest of the agent may ask of Postgres, apart from effects. The parts
@@ -156,6 +157,8 @@ func (i *Instance) RemoveRestored(ctx context.Context) error { return i.staging.
 func (i *Instance) EnsureApp(ctx context.Context, app databases.App) error {
 	return i.databases.EnsureApp(ctx, app)
 }
+func (i *Instance) Apps() apps.Server       { return i.databases.Apps() }
+func (i *Instance) ChartApp() databases.App { return i.databases.ChartApp() }
 func (i *Instance) PoolerRoles(ctx context.Context) (roles []databases.PoolerRole, err error) {
 	return i.databases.PoolerRoles(ctx)
 }

@@ -35,6 +35,8 @@ type Options struct {
 	InitSQL    string // the file with postgres.initSQL as JSON, or empty
 
 	AppUser, AppDatabase, AppPasswordFile string
+	AppLocale                             string
+	AppExtensions                         []string
 	// OwnAppSecret is true if AppPasswordFile comes from a Secret with another name than the generated one.
 	OwnAppSecret bool
 

@@ -37,6 +37,9 @@ func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) 
 			switch {
 			case errors.Is(err, databases.ErrInitSQL):
 				problem, pause = err.Error()+"; correct postgres.initSQL and run `helm upgrade`", initSQLRetry
+			case errors.Is(err, databases.ErrExtensions): // the application may not need them yet
+				problem, pause, inForce = err.Error()+"; correct app.extensions or the image", initSQLRetry, &app.Password
+				p.appReady.Store(true)
 			case err != nil:
 				problem = "cannot set up the application's role and database: " + err.Error()
 			default:
@@ -50,7 +53,7 @@ func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) 
 }
 
 func (p *platform) readApp() (databases.App, error) {
-	app := databases.App{User: p.AppUser, Database: p.AppDatabase}
+	app := databases.App{User: p.AppUser, Database: p.AppDatabase, Locale: p.AppLocale, Extensions: p.AppExtensions}
 	text, err := os.ReadFile(p.AppPasswordFile)
 	if err != nil {
 		return app, err

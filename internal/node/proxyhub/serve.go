@@ -1,6 +1,7 @@
 package proxyhub
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"crypto/tls"
@@ -17,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -237,13 +239,15 @@ func (s *stream) newLogins(roles []string) *protocol.Logins {
 	s.sentLogins = all
 	allowed := &protocol.Logins{Verifiers: maps.Clone(all.Verifiers), NoLogin: maps.Clone(all.NoLogin), Excluded: maps.Clone(all.Excluded)}
 	for _, byRole := range []map[string]string{allowed.Verifiers, allowed.NoLogin, allowed.Excluded} {
-		maps.DeleteFunc(byRole, func(role, _ string) bool { return len(roles) > 0 && !slices.Contains(roles, role) })
+		maps.DeleteFunc(byRole, func(role, _ string) bool {
+			return len(roles) > 0 && !slices.Contains(roles, role) && !slices.Contains(roles, cmp.Or(all.LoginOf[role], role))
+		})
 	}
 	return allowed
 }
 
 func sameLogins(a, b *protocol.Logins) bool {
-	return a != nil && b != nil && maps.Equal(a.Verifiers, b.Verifiers) && maps.Equal(a.NoLogin, b.NoLogin) && maps.Equal(a.Excluded, b.Excluded)
+	return a != nil && b != nil && maps.Equal(a.Verifiers, b.Verifiers) && maps.Equal(a.NoLogin, b.NoLogin) && maps.Equal(a.Excluded, b.Excluded) && maps.Equal(a.LoginOf, b.LoginOf)
 }
 
 // checkFull counts the connections of the primary while there is a proxy, and those of a standby while
@@ -272,6 +276,26 @@ func (h *Hub) checkTransactions(ctx context.Context) {
 	}
 }
 
+func (h *Hub) hasPooler() bool {
+	return slices.ContainsFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Connected && p.Pooler != nil })
+}
+
+// AwaitLogin returns once the poolers are being sent this verifier for a login, or none if it is empty.
+// It gives up after protocol.Timeout.
+func (h *Hub) AwaitLogin(ctx context.Context, login, verifier string) {
+	if !h.hasPooler() {
+		return
+	}
+	wait.Signal(h.wakeLogins)
+	ctx, cancel := context.WithTimeout(ctx, protocol.Timeout)
+	defer cancel()
+	_ = wait.Until(ctx, 10*time.Millisecond, func() bool {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		return h.logins != nil && (h.logins.Verifiers[login] == verifier || h.logins.Excluded[login] != "")
+	})
+}
+
 // poll reads the roles while this node is the primary and a proxy pools, and runs the two checks.
 func (h *Hub) poll(ctx context.Context) {
 	for failing := false; ; {
@@ -284,7 +308,7 @@ func (h *Hub) poll(ctx context.Context) {
 		h.checkFull(ctx)
 		h.checkTransactions(ctx)
 		var next *protocol.Logins
-		if slices.ContainsFunc(h.Proxies(), func(p protocol.Proxy) bool { return p.Connected && p.Pooler != nil }) && h.source.Update().Open {
+		if h.hasPooler() && h.source.Update().Open {
 			logins, err := h.source.Logins(ctx)
 			if err != nil && !failing {
 				h.log.Warn("cannot read the roles for the proxies' poolers", "error", err)

@@ -146,6 +146,9 @@ type Logins struct {
 	Verifiers map[string]string `json:"verifiers"`
 	NoLogin   map[string]string `json:"no_login,omitempty"` // verifiers of roles that Postgres refuses after the password
 	Excluded  map[string]string `json:"excluded,omitempty"` // why other roles have none
+
+	// LoginOf maps second logins to their roles. The agent needs it for credentials that name roles.
+	LoginOf map[string]string `json:"-"`
 }
 
 // Proxy is one proxy in a cluster's status.

@@ -54,6 +54,8 @@ postgres:
 app:
   user: app
   database: app
+  locale: "" # how a new database sorts text, such as de-DE, or C for code points; the default is en-US
+  extensions: [] # created in advance, also in the databases that the role creates, such as [vector]; the image must have them
   existingSecret: "" # with the key "password"
 
 # The CA with which the agents authenticate each other.

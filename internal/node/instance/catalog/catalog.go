@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 )
 
 // Each of these queries returns the statements that repair one kind of drift, usually none.
@@ -71,7 +73,7 @@ const (
 )
 
 // driftQueries is in the order of repair: a query may depend on the fixes before it.
-var driftQueries = []string{rolesSQL, orphansSQL, settingsSQL, grantsSQL, searchPathSQL, databaseSQL}
+var driftQueries = []string{rolesSQL, orphansSQL, settingsSQL, grantsSQL, searchPathSQL, databaseSQL, apps.CloseSQL}
 
 // UnlockSQL lets the agent log in again, so that a Repairer can do the rest. It is for
 // single-user mode, one statement per line.

@@ -4,6 +4,7 @@ package databases
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -16,6 +17,7 @@ import (
 type Databases struct {
 	*pgenv.Env
 	sessions *session.Sessions
+	chartApp atomic.Pointer[App]
 }
 
 // New does no I/O.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
@@ -20,6 +21,7 @@ import (
 type Dependencies struct {
 	Collations []collation.Use  // on which indexes depend, with this server's versions
 	Extensions []string         // in use, once for each database
+	Locales    []string         // of the C library, with repetitions
 	Lacking    []extension.Lack // extensions whose files are not here
 	NoLocale   string           // names a database that refuses every login, because its locale is not installed
 	Unlogged   []string         // tables that a failover empties, except the disposable ones
@@ -73,5 +75,8 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	d.Lacking = append(d.Lacking, lacking...)
 	unlogged, unlisted := listUnlogged(ctx, c, true)
 	d.Unlogged = append(d.Unlogged, unlogged...)
-	return cmp.Or(err, failed, unlisted)
+	rows, _ := c.Query(ctx, apps.LocalesSQL) // CollectRows reports the error
+	locales, unread := pgx.CollectRows(rows, pgx.RowTo[string])
+	d.Locales = append(d.Locales, locales...)
+	return cmp.Or(err, failed, unlisted, unread)
 }

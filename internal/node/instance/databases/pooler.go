@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -18,7 +19,9 @@ import (
 const poolerLoginsSQL = `WITH RECURSIVE privileged AS (
 		SELECT oid FROM pg_authid WHERE rolsuper OR rolreplication
 		UNION SELECT member FROM pg_auth_members JOIN privileged ON roleid = privileged.oid)
-	SELECT rolname::text, rolcanlogin, CASE WHEN excluded = '' THEN rolpassword ELSE '' END, excluded FROM pg_authid, LATERAL (SELECT CASE
+	SELECT rolname::text, rolcanlogin, CASE WHEN excluded = '' THEN rolpassword ELSE '' END, excluded,
+		coalesce((SELECT pg_get_userbyid(role)::text FROM (` + apps.SecondLoginsSQL + `) s WHERE login = pg_authid.oid LIMIT 1), '')
+	FROM pg_authid, LATERAL (SELECT CASE
 		WHEN oid IN (SELECT oid FROM privileged) THEN 'superusers, replication roles and their members can use only the direct port'
 		WHEN rolpassword IS NULL THEN 'the role has no password'
 		WHEN rolpassword NOT LIKE 'SCRAM-SHA-256$%' THEN 'its password is stored as MD5; set it again'
@@ -32,6 +35,7 @@ type PoolerRole struct {
 	CanLogin bool
 	Verifier string // SCRAM
 	Excluded string // why there is no verifier
+	LoginOf  string // the role whose second login this is, if any
 }
 
 // PoolerRoles returns the roles that can log in or have a password.

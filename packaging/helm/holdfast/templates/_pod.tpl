@@ -59,6 +59,12 @@ spec:
         {{- if not (has (.Values.app.existingSecret | default "") (list "" (print (include "holdfast.name" .) "-app"))) }}
         - {name: POD_APP_SECRET, value: {{ quote .Values.app.existingSecret }}}
         {{- end }}
+        {{- with .Values.app.locale }}
+        - {name: POD_APP_LOCALE, value: {{ quote . }}}
+        {{- end }}
+        {{- with .Values.app.extensions }}
+        - {name: POD_APP_EXTENSIONS, value: {{ join " " . | quote }}}
+        {{- end }}
         - {name: HOLDFAST_CONFIG, value: /run/holdfast/node.yaml}
         # For psql through kubectl exec.
         - {name: PGHOST, value: /run/holdfast/agent}
