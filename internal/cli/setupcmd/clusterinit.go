@@ -137,8 +137,8 @@ func runClusterInit(ctx context.Context, env command.Env, o clusterInit, name st
 	if inherited != nil {
 		text += inherited.Text()
 	}
-	if inherited != nil && len(inherited.Packages()) > 0 {
-		if err := deploy.SaveExtensions(o.out, inherited.Packages()); err != nil {
+	if inherited != nil && len(inherited.Packages())+len(inherited.Locales()) > 0 {
+		if err := deploy.SaveExtensions(o.out, inherited.Packages(), inherited.Locales()); err != nil {
 			return fmt.Errorf("save the old cluster's extensions: %w: remove %s and try again", err, o.out)
 		}
 	}

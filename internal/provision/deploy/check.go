@@ -58,6 +58,7 @@ func (d *Deployment) inspect(ctx context.Context) error {
 	if err := remote.Each(d.nodes, func(_ int, n *node) error { return n.inspect(ctx) }); err != nil {
 		return err
 	}
+	d.learnNeeds(ctx)
 	return remote.Each(d.nodes, func(_ int, n *node) error {
 		err := d.inspectExtensions(ctx, n)
 		return errors.Join(err, d.inspectNotify(ctx, n))

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,49 +15,57 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// sql runs statements as the superuser and returns the rows, one a line.
-func (n *node) sql(ctx context.Context, format string, args ...any) (string, error) {
-	psql := cmp.Or(n.bin(), remote.PostgresBinDir(n.major())) + "/psql"
-	var out strings.Builder
-	err := n.ssh.Exec(ctx, remote.Cmd{
-		Args:  []string{psql, "-XAtqw", "-v", "ON_ERROR_STOP=1", "-h", n.config.Run, "-p", strconv.Itoa(portOf(n.Postgres)), "-U", "holdfast", "-d", "postgres"},
-		Stdin: strings.NewReader(fmt.Sprintf(format, args...)), Stdout: &out,
-	})
-	return strings.TrimSpace(out.String()), err
+// apps reaches the node's Postgres through psql, which works with any release of holdfast on the host.
+func (n *node) apps() apps.Server {
+	return apps.Server{SQL: func(ctx context.Context, database, statements string) (string, error) {
+		psql := cmp.Or(n.bin(), remote.PostgresBinDir(n.major())) + "/psql"
+		var out strings.Builder
+		err := n.ssh.Exec(ctx, remote.Cmd{
+			Args: []string{"env", "PGOPTIONS=" + apps.SessionSettings(n.major()).Options(), "PGDATABASE=" + database, "PGCLIENTENCODING=UTF8",
+				psql, "-XAtqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-h", n.config.Run, "-p", strconv.Itoa(portOf(n.Postgres)), "-U", "holdfast"},
+			Stdin: strings.NewReader(statements), Stdout: &out,
+		})
+		return strings.TrimSpace(out.String()), err
+	}}
 }
 
-// login is a database, and the role that a connection string names for it.
-type login struct {
-	Database, Role string
-	SCRAM          bool // the role's password and every client rule allow channel binding
-}
-
-// loginSQL prefers the database of that name, and a role of the database's name to its owner.
-// The rules with the method cert are those of replication.
-const loginSQL = `SELECT json_build_object('database', datname, 'role', rolname, 'scram', rolpassword LIKE 'SCRAM-%%' AND NOT EXISTS (
-		SELECT FROM pg_hba_file_rules WHERE type <> 'local' AND auth_method NOT IN ('scram-sha-256', 'md5', 'reject', 'cert')))
-	FROM pg_database d JOIN pg_authid r ON r.oid = datdba OR rolname = datname AND rolcanlogin
-	WHERE NOT datistemplate AND datname <> 'postgres' ORDER BY datname <> '%s', d.oid, rolname <> datname LIMIT 1`
-
-// findLogin returns the zero value if the cluster has no database. create says that d.Database is due.
-func (d *Deployment) findLogin(ctx context.Context, n *node) (l login, create bool, err error) {
-	text, err := n.sql(ctx, loginSQL, d.Database)
-	if err == nil && text != "" {
-		err = json.Unmarshal([]byte(text), &l)
+// runningMember returns a node on which Postgres should answer, or nil.
+func (d *Deployment) runningMember() *node {
+	if i := slices.IndexFunc(d.nodes, func(n *node) bool { return !n.Witness && n.found.active && n.found.hasData }); i >= 0 {
+		return d.nodes[i]
 	}
-	return l, l.Database == "" || d.DatabaseGiven && l.Database != d.Database, err
+	return nil
+}
+
+// findLogin prefers the database d.Database to the oldest, and a role of the database's name to its owner.
+// It returns the zero value if the cluster has no database. create says that d.Database is due.
+func (d *Deployment) findLogin(ctx context.Context, n *node) (l apps.Result, create bool, err error) {
+	c, err := n.apps().Read(ctx, false)
+	if err != nil || len(c.Databases) == 0 {
+		return l, true, err
+	}
+	found, exists := c.Database(d.Database)
+	if !exists {
+		found = slices.MinFunc(c.Databases, func(a, b apps.Database) int { return cmp.Compare(a.OID, b.OID) })
+	}
+	if l = c.Access(found.Name, found.Name); l.Login == "" {
+		l = c.Access(found.Owner, found.Name)
+	}
+	l.Login = cmp.Or(l.Login, l.Role)
+	return l, d.DatabaseGiven && !exists, nil
 }
 
 // planDatabase returns the step that creates the database of --database in a running cluster.
 func (d *Deployment) planDatabase(ctx context.Context) []string {
-	i := slices.IndexFunc(d.nodes, func(n *node) bool { return !n.Witness && n.found.active })
-	if i < 0 || !d.DatabaseGiven {
+	n := d.runningMember()
+	if n == nil || !d.DatabaseGiven {
 		return nil
 	}
-	_, create, err := d.findLogin(ctx, d.nodes[i])
+	_, create, err := d.findLogin(ctx, n)
 	if err != nil || !create { // Wait asks again
 		return nil
 	}
@@ -66,58 +73,84 @@ func (d *Deployment) planDatabase(ctx context.Context) []string {
 }
 
 // ensureDatabase returns a database that exists, or the zero value if --only leaves no way to name one.
-func (d *Deployment) ensureDatabase(ctx context.Context, primary string) (l login, err error) {
+func (d *Deployment) ensureDatabase(ctx context.Context, primary string) (l apps.Result, err error) {
 	i := slices.IndexFunc(d.nodes, func(n *node) bool { return n.Name == primary })
 	hasPrimary, create := i >= 0, true
 	if !hasPrimary {
 		i = slices.IndexFunc(d.nodes, func(n *node) bool { return !n.Witness })
 	}
 	if i >= 0 {
+		if err := d.nodes[i].inspect(ctx); err != nil { // it now has a data directory, which tells the version
+			return l, err
+		}
 		if l, create, err = d.findLogin(ctx, d.nodes[i]); err != nil {
 			return l, err
 		}
 	}
 	switch {
-	case !create || !hasPrimary && !d.DatabaseGiven:
-		return l, nil
-	case !hasPrimary:
+	case !hasPrimary && create && d.DatabaseGiven:
 		return l, fmt.Errorf("that needs the primary, %s: run the command again with it among the nodes", primary)
+	case !hasPrimary:
+		return l, nil
+	case create:
+		if err := d.createDatabase(ctx, d.nodes[i]); err != nil {
+			return l, err
+		}
+		if l, _, err = d.findLogin(ctx, d.nodes[i]); err != nil {
+			return l, err
+		}
+	case d.Locale != "":
+		d.warn("--locale applies only to a new database, and %s exists", l.Database)
 	}
-	if err := d.createDatabase(ctx, d.nodes[i]); err != nil {
-		return l, err
-	}
-	l, _, err = d.findLogin(ctx, d.nodes[i])
-	return l, err
+	return l, d.createExtensions(ctx, d.nodes[i], l.Database, create)
 }
 
-// createDatabase changes no existing role. Load has checked that the name needs no escaping.
+// createDatabase changes no existing role. It saves a new one's password first, so that an interruption cannot lose it.
 func (d *Deployment) createDatabase(ctx context.Context, primary *node) error {
 	d.Progress(primary.Name + ": create the role and database " + d.Database)
-	role, err := primary.sql(ctx, `SELECT 1 FROM pg_roles WHERE rolname = '%s'`, d.Database)
-	if err == nil && role == "" {
-		err = d.createRole(ctx, primary)
-	}
-	if err == nil {
-		_, err = primary.sql(ctx, `CREATE DATABASE "%[1]s" OWNER "%[1]s"`, d.Database)
-	}
-	return err
-}
-
-// createRole saves the password first, so that an interruption cannot lose it.
-func (d *Deployment) createRole(ctx context.Context, primary *node) error {
-	password, err := d.savedPassword(d.Database)
-	if errors.Is(err, fs.ErrNotExist) {
-		password = rand.Text()
-		err = atomicfile.Write(d.passwordFile(d.Database), fmt.Appendf(nil, "*:*:%[1]s:%[1]s:%s\n", d.Database, password), 0o600)
-	}
+	server, database := primary.apps(), apps.NewDatabase{Name: d.Database, Locale: d.Locale}
+	server.CheckLocale = d.checkLocale
+	c, err := server.Read(ctx, false)
 	if err != nil {
 		return err
 	}
-	verifier, err := postgres.SCRAMVerifier(password, "")
-	if err == nil {
-		_, err = primary.sql(ctx, `CREATE ROLE "%s" LOGIN PASSWORD '%s'`, d.Database, verifier)
+	if _, hasRole, _ := c.Role(d.Database); !hasRole {
+		if database.Verifier, err = d.savedVerifier(); err != nil {
+			return err
+		}
 	}
+	_, err = server.CreateDatabase(ctx, database)
 	return err
+}
+
+func (d *Deployment) savedVerifier() (string, error) {
+	password, err := d.savedPassword(d.Database)
+	if errors.Is(err, fs.ErrNotExist) {
+		password = rand.Text()
+		err = atomicfile.Write(d.passwordFile(d.Database), fmt.Appendf(nil, "*:*:*:%s:%s\n", d.Database, password), 0o600)
+	}
+	if err != nil {
+		return "", err
+	}
+	return postgres.SCRAMVerifier(password, "")
+}
+
+// isSavedPassword reports whether the password in DIR is still that of the login.
+func (d *Deployment) isSavedPassword(ctx context.Context, login string) bool {
+	password, err := d.savedPassword(login)
+	if err != nil {
+		return false
+	}
+	n := d.runningMember()
+	if n == nil {
+		return true
+	}
+	stored, err := n.apps().Verifier(ctx, login)
+	if err != nil || stored == "" { // a standby may lag
+		return true
+	}
+	verifier, err := postgres.SCRAMVerifier(password, stored)
+	return err == nil && verifier == stored
 }
 
 func (d *Deployment) passwordFile(role string) string { return filepath.Join(d.Dir, role+".pgpass") }

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
@@ -40,6 +41,7 @@ type Options struct {
 	PGDG       bool            // install PostgreSQL from the PostgreSQL project's apt repository
 	Extensions []string        // NAME of the packages postgresql-MAJOR-NAME; later runs remember them
 	Database   string          // the application's role and database
+	Locale     string          // of that database, if it is created
 	Notify     notify.Settings // if enabled, it replaces the section of every node.yaml
 	Upgrade    bool            // replace holdfast and PostgreSQL's minor release on the members
 	Reboot     bool            // with Upgrade, also reboot each
@@ -62,6 +64,10 @@ type Deployment struct {
 	Warnings []string
 	nodes    []*node
 	saved    savedExtensions
+
+	givenExtensions []string // those of this run's flags
+	neededLocales   []string // saved, or in use
+	askedForNeeds   bool
 
 	programSum string // the SHA-256 of the holdfast that an upgrade installs
 }
@@ -100,6 +106,9 @@ func Load(o Options) (*Deployment, error) {
 	}
 	if !databaseName.MatchString(o.Database) || reservedName.MatchString(o.Database) {
 		return nil, fmt.Errorf("--database %q: use lower-case letters, digits and underscores, and a name that Postgres and holdfast do not reserve", o.Database)
+	}
+	if err := (apps.NewDatabase{Name: o.Database, Locale: o.Locale}).Check(); err != nil {
+		return nil, fmt.Errorf("--locale: %w", err)
 	}
 	files, _ := fs.Glob(os.DirFS(o.Dir), "*/node.yaml")
 	var names []string

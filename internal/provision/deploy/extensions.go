@@ -10,17 +10,19 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
-// savedExtensions is the file that makes later runs install the same packages, also on new hosts.
+// savedExtensions is the file that makes later runs install the same packages and locales, also on new hosts.
 type savedExtensions struct {
 	Format     int      `json:"format"`
 	Extensions []string `json:"extensions"`
-	PGDG       bool     `json:"pgdg,omitempty"` // they may come from that repository
+	PGDG       bool     `json:"pgdg,omitempty"`    // they may come from that repository
+	Locales    []string `json:"locales,omitempty"` // of the C library
 }
 
 const (
@@ -55,7 +57,97 @@ func (d *Deployment) loadExtensions() error {
 		slices.ContainsFunc(d.saved.Extensions, func(name string) bool { return !extensionName.MatchString(name) }):
 		return fmt.Errorf("%s is damaged or from a later holdfast: delete it, and name each extension with --extension", d.extensionsFile())
 	}
-	d.Extensions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(d.Extensions, d.saved.Extensions))))
+	d.givenExtensions, d.neededLocales = d.Extensions, d.saved.Locales
+	d.Extensions = sortedSet(d.Extensions, d.saved.Extensions)
+	return nil
+}
+
+func sortedSet(lists ...[]string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists...))))
+}
+
+// packagesScript prints NAME of the packages postgresql-$1-NAME that hold the other arguments' control files.
+const packagesScript = `major=$1; shift
+for name; do
+	dpkg-query -S "$(readlink -f "/usr/share/postgresql/$major/extension/$name.control")" 2>/dev/null || true
+done | sed -n "s/^postgresql-$major-\([^:]*\):.*/\1/p" | sed 's/-scripts$//'`
+
+// learnNeeds adds the locales and extension packages that the databases use, however they were installed.
+// It asks a running member once, and only for the sake of a new host.
+func (d *Deployment) learnNeeds(ctx context.Context) {
+	isNew := func(n *node) bool { return !n.Witness && !n.found.started() }
+	if d.askedForNeeds || !slices.ContainsFunc(d.nodes, isNew) {
+		return
+	}
+	d.askedForNeeds = true
+	member := d.runningMember()
+	if member == nil {
+		member = d.memberOutsideOnly(ctx)
+	}
+	if member == nil {
+		return
+	}
+	needs, err := member.apps().Needs(ctx)
+	d.neededLocales = sortedSet(d.neededLocales, needs.Locales)
+	packages, failed := member.ssh.Script(ctx, packagesScript, append([]string{strconv.Itoa(member.major())}, needs.Extensions...)...)
+	d.Extensions = sortedSet(d.Extensions, slices.DeleteFunc(strings.Fields(packages), func(name string) bool { return !IsExtensionName(name) }))
+	if err := errors.Join(err, failed); err != nil {
+		d.warn("%s cannot list all locales and extensions that the databases need (%v); check `holdfast status` for alarms on the new hosts", member.Name, err)
+	}
+}
+
+// memberOutsideOnly returns a running member that --only has left out, or nil.
+func (d *Deployment) memberOutsideOnly(ctx context.Context) *node {
+	if len(d.Only) == 0 {
+		return nil
+	}
+	o := d.Options
+	o.Only = nil
+	all, err := Load(o)
+	if err != nil {
+		return nil
+	}
+	for _, n := range all.nodes {
+		if n.Witness || slices.Contains(d.Only, n.Name) {
+			continue
+		}
+		err := n.inspect(ctx)
+		if err == nil && n.found.ours && n.found.active && n.found.hasData {
+			return n
+		}
+	}
+	return nil
+}
+
+// controlFilesScript prints the extensions of a package. PostGIS keeps them in a second one, with the version in their names.
+const controlFilesScript = `dpkg-query -L "$1" "$1-scripts" 2>/dev/null | sed -n 's|.*/extension/\([^/]*\)\.control$|\1|p' | grep -v -e -- | sed 's/-[0-9]*$//' | sort -u`
+
+// createExtensions creates the extensions of this run's --extension, or for a new database those of all packages.
+// Of a package that has one with its own name, such as postgis, it creates only that.
+func (d *Deployment) createExtensions(ctx context.Context, primary *node, database string, isNew bool) error {
+	packages := d.givenExtensions
+	if isNew {
+		packages = d.Extensions
+	}
+	if len(packages) > 0 && len(d.Only) > 0 { // a member without the files could not take over
+		d.warn("the extensions were not created, because the nodes outside --only may lack them")
+		return nil
+	}
+	var all []string
+	for _, name := range packages {
+		out, err := primary.ssh.Script(ctx, controlFilesScript, remote.PostgresPackage(primary.major())+"-"+name)
+		if err != nil {
+			return fmt.Errorf("list the extensions of %s: %w", name, err)
+		}
+		names := strings.Fields(out)
+		if main, _, _ := strings.Cut(name, "-"); slices.Contains(names, main) {
+			names = []string{main}
+		}
+		all = append(all, names...)
+	}
+	if err := primary.apps().AddExtensions(ctx, database, all); err != nil {
+		d.warn("%v; once that is fixed, run the command again with --extension", err)
+	}
 	return nil
 }
 
@@ -74,9 +166,11 @@ func (d *Deployment) extensionPackages() (packages []string) {
 // inspectExtensions runs after all hosts were inspected, because any of them may decide the version.
 func (d *Deployment) inspectExtensions(ctx context.Context, n *node) (err error) {
 	if !n.Witness && n.found.Apt {
-		n.found.lacks, err = n.ssh.Missing(ctx, d.extensionPackages()...)
+		if n.found.lacks, err = n.ssh.Missing(ctx, d.extensionPackages()...); err != nil {
+			return err
+		}
 	}
-	return err
+	return d.inspectLocales(ctx, n)
 }
 
 // extensionProblem says why a package would not reach the node's Postgres.
@@ -97,14 +191,14 @@ func (d *Deployment) extensionProblem(n *node) string {
 
 func (d *Deployment) extensionSteps(n *node) []step {
 	if len(n.found.lacks) == 0 {
-		return nil
+		return d.localeSteps(n)
 	}
-	return []step{{"install " + strings.Join(n.found.lacks, ", "), func(ctx context.Context) error { return d.installLacking(ctx, n) }}}
+	return append(d.localeSteps(n), step{"install " + strings.Join(n.found.lacks, ", "), func(ctx context.Context) error { return d.installLacking(ctx, n) }})
 }
 
 // installLacking turns to PGDG only for what the host's own sources lack.
 func (d *Deployment) installLacking(ctx context.Context, n *node) error {
-	pgdg := d.PGDG || d.saved.PGDG
+	pgdg := d.saved.PGDG || d.serverFromPGDG()
 	err := n.ssh.Install(ctx, n.found.lacks...)
 	if pgdg && errors.Is(err, remote.ErrNoPackage) {
 		if err := d.run(ctx, n, []step{{addPGDG, n.ssh.AddPGDG}}); err != nil {
@@ -130,17 +224,17 @@ func (d *Deployment) installExtensions(ctx context.Context) error {
 	if err := d.runSteps(ctx, d.extensionSteps); err != nil {
 		return err
 	}
-	next := savedExtensions{extensionsFormat, d.Extensions, d.PGDG || d.saved.PGDG}
-	unchanged := slices.Equal(next.Extensions, d.saved.Extensions) && next.PGDG == d.saved.PGDG
-	if unchanged || len(d.Extensions) == 0 {
+	next := savedExtensions{extensionsFormat, d.Extensions, d.PGDG || d.saved.PGDG, d.neededLocales}
+	unchanged := slices.Equal(next.Extensions, d.saved.Extensions) && next.PGDG == d.saved.PGDG && slices.Equal(next.Locales, d.saved.Locales)
+	if unchanged || len(d.Extensions)+len(next.Locales) == 0 {
 		return nil
 	}
 	return next.save(d.Dir)
 }
 
-// SaveExtensions makes every deployment of a new cluster directory install these packages.
-func SaveExtensions(dir string, names []string) error {
-	return savedExtensions{Format: extensionsFormat, Extensions: names}.save(dir)
+// SaveExtensions makes every deployment of a new cluster directory install these packages and locales.
+func SaveExtensions(dir string, names, locales []string) error {
+	return savedExtensions{Format: extensionsFormat, Extensions: names, Locales: locales}.save(dir)
 }
 
 func (s savedExtensions) save(dir string) error {

@@ -26,10 +26,11 @@ type host struct {
 	oldConfig, newConfig []byte // node.yaml, if its notify section changes
 	hasState             bool
 	hasData              bool
-	hasBin               bool           // postgres.bin has a server, or one runs that is not Debian's
-	runningBin           string         // the directory of that one
-	dataMajor            int            // of the data directory
-	lacks                []string       // extension packages
+	hasBin               bool     // postgres.bin has a server, or one runs that is not Debian's
+	runningBin           string   // the directory of that one
+	dataMajor            int      // of the data directory
+	lacks                []string // extension packages
+	lacksLocales         []string
 	packages             map[int]string // the versions of the server's Debian packages, by major version
 	clusters             map[int]string // the postgresql.conf of Debian's clusters, by port
 }

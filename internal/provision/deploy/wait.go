@@ -64,7 +64,7 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 	if err != nil {
 		return r, fmt.Errorf("set up the database %s: %w", d.Database, err)
 	}
-	o := dsn.Options{User: app.Role, Database: app.Database, ChannelBinding: app.SCRAM}
+	o := dsn.Options{User: app.Login, Database: app.Database, ChannelBinding: app.ChannelBinding}
 	for _, m := range s.Members {
 		if m.Postgres != "" {
 			o.Hosts = append(o.Hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == "reader", Primary: m.Node == s.Primary})
@@ -75,8 +75,8 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 			return r, err
 		}
 	}
-	if _, err := d.savedPassword(app.Role); err == nil {
-		r.PasswordFile = d.passwordFile(app.Role)
+	if d.isSavedPassword(ctx, app.Login) {
+		r.PasswordFile = d.passwordFile(app.Login)
 	}
 	if s.Archive.URL != "" {
 		s = d.awaitBackup(ctx, s)

@@ -150,7 +150,15 @@ func (h *Result) carriedLater() (all []string) {
 	if packages := h.Packages(); len(packages) > 0 {
 		all = append(all, "extension packages, which `cluster deploy` installs from extensions.json: "+strings.Join(packages, ", "))
 	}
+	if locales := h.Locales(); len(locales) > 0 {
+		all = append(all, "locales, which `cluster deploy` generates: "+strings.Join(locales, ", "))
+	}
 	return all
+}
+
+// Locales returns the C library's locales that the new hosts need.
+func (h *Result) Locales() []string {
+	return slices.DeleteFunc(slices.Clone(h.old.Extensions.Locales), func(name string) bool { return !deploy.IsLocaleName(name) })
 }
 
 // Packages returns the extension packages that the new hosts need.
