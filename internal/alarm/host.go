@@ -43,7 +43,7 @@ var (
 		Cause:            "A database uses an extension or text search dictionary whose files are missing, damaged or too old on this member. A standby with this alarm is not ready for a failover.",
 		Meaning:          "Queries that use the extension fail on this member, also after a failover to it.",
 		Action:           "Install the extension's package on this member.",
-		More:             "See [Add an extension](install.md#add-an-extension). The alarm ends within about 20 seconds. If nothing uses the extension, drop it.",
+		More:             "See [Add an extension](databases.md#add-an-extension). The alarm ends within about 20 seconds. If nothing uses the extension, drop it.",
 		Single:           Advice{Meaning: "Queries that use the extension fail.", Action: "Install the extension's package."},
 		HindersOnStandby: true})
 	CollationVersion = Host.define("collation-version", Warning, Definition{

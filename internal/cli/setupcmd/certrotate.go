@@ -82,7 +82,7 @@ func printRotation(w io.Writer, r rotate.Result, dir string) {
 	fmt.Fprint(w, "\nThe old access has NOT ended until you also replace these:\n\n")
 	fmt.Fprintln(w, "  - The ssh keys: remove those of the person or the laptop from every host. If one could log in during\n    this rotation, rotate again afterwards.")
 	for _, role := range r.Roles {
-		fmt.Fprintf(w, "  - The password of %s: `holdfast role rotate %s --cluster %s`\n", role, shellword.Join(role), dir)
+		fmt.Fprintf(w, "  - The password of %s: `holdfast role rotate %s --cluster %s`, and later the same with --finish\n", role, shellword.Join(role), dir)
 	}
 	for _, key := range r.Secrets {
 		step, known := secretSteps[key]

@@ -104,7 +104,7 @@ func newDescribedArchive(t *testing.T, encrypted bool, edit func(archive.ConfigF
 	d := description.OfCluster(*s.old, cluster.ClusterState{Mode: cluster.Required, WantK: 2, CrossZone: true,
 		Settings: cluster.Settings{Values: map[string]string{"effective_cache_size": "9GB"}, HBA: []string{"host all all all reject"}},
 		Proxies:  []cluster.ProxyCredential{{Name: "web", Roles: []string{"app"}}}})
-	d.Major, d.Extensions = 17, description.Extensions{Packages: []string{"pgvector", "bad+"}, Unpackaged: []string{"own"}}
+	d.Major, d.Extensions = 17, description.Extensions{Packages: []string{"pgvector", "bad+"}, Unpackaged: []string{"own"}, Locales: []string{"sv_SE.UTF-8", "bad;"}}
 	files := archive.ConfigFiles{"postgresql.conf": []byte("#"), archive.DescriptionFile: d.Encode()}
 	if edit != nil {
 		edit(files)
@@ -193,7 +193,7 @@ func TestInitPrintsTheInheritance(t *testing.T) {
 		}
 	}
 	saved, err := os.ReadFile(filepath.Join(dir, "extensions.json"))
-	if err != nil || !bytes.Contains(saved, []byte("pgvector")) || bytes.Contains(saved, []byte("bad")) || strings.Contains(output, "hunter2") {
+	if err != nil || !bytes.Contains(saved, []byte("pgvector")) || !bytes.Contains(saved, []byte("sv_SE.UTF-8")) || bytes.Contains(saved, []byte("bad")) || strings.Contains(output, "hunter2") {
 		t.Errorf("extensions.json: %s, %v", saved, err)
 	}
 }

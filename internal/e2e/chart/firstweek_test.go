@@ -54,7 +54,8 @@ func TestDriversReadTheSecret(t *testing.T) {
 func TestInitSQL(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "db")
-	const values = `postgres:
+	const values = `app: {locale: sv-SE, extensions: [pgrowlocks]}
+postgres:
   initSQL:
     - CREATE EXTENSION pg_trgm
     - CREATE DATABASE reports OWNER app
@@ -71,7 +72,8 @@ func TestInitSQL(t *testing.T) {
 	}
 	r.holdfast("db-0", "switchover")
 	r.awaitRollout(3)
-	r.awaitResult(r.uri(), "SELECT extname::text FROM pg_extension WHERE extnamespace = 'public'::regnamespace ORDER BY 1", "citext pg_trgm")
+	r.awaitResult(r.uri(), "SELECT extname::text FROM pg_extension WHERE extnamespace = 'public'::regnamespace ORDER BY 1", "citext pg_trgm pgrowlocks")
+	r.awaitResult(r.uri(), "SELECT unnest('{Äke,Zoe,adam}'::text[]) ORDER BY 1", "adam Zoe Äke")
 	r.awaitResult(strings.Replace(r.uri(), "/app?", "/reports?", 1), "TABLE t", "it's $(POD_IP) {{ ä }}")
 }
 

@@ -14,8 +14,7 @@ func TestInstallPage(t *testing.T) {
 	deployOverSSH(s, page, hosts[2])
 	connectTheApplication(s, page, hosts[1])
 
-	s.workstation.run(page.Block("--extension").Text)
-	hosts[0].primary().sql("app", page.Span("CREATE EXTENSION vector"))
+	manageDatabases(s, hosts[1])
 	for _, h := range hosts {
 		h.await(psql("app", "SELECT name FROM pg_available_extensions WHERE installed_version IS NOT NULL"), "vector")
 	}
@@ -24,6 +23,13 @@ func TestInstallPage(t *testing.T) {
 	s.workstation.run("mv orders deployed; rm -r /mnt/disk/s3/backups/pg")
 	setUpByHand(s, page)
 	page.RequireAll()
+}
+
+func manageDatabases(s *site, member *host) {
+	page := manualtest.Read(s.t, "cluster/databases.md")
+	s.shows(member.run(page.Block("holdfast database create shop").Text), "Created the database shop, which shop owns.")
+	s.workstation.run(page.Block("--extension").Text)
+	member.primary().sql("shop", "SET ROLE shop; "+page.Span("CREATE EXTENSION IF NOT EXISTS vector"))
 }
 
 func deployOverSSH(s *site, page *manualtest.Page, member *host) {
@@ -68,8 +74,8 @@ func setUpByHand(s *site, page *manualtest.Page) {
 		h.run(page.Block("--no-block").Text)
 	}
 	hosts[0].awaitReady()
-	hosts[0].primary().answer(page.Block("CREATE ROLE").Text, "example\nexample\n", 0)
-	s.shows(w.run(`PGPASSWORD=example psql -XAtw -h 10.0.0.1,10.0.0.2,10.0.0.3 "user=app target_session_attrs=primary" -c "SELECT current_database()"`), "app")
+	printed := strings.Fields(hosts[1].run(page.Block("holdfast database create").Text))
+	s.shows(w.run(`PGPASSWORD=`+printed[len(printed)-1]+` psql -XAtw -h 10.0.0.1,10.0.0.2,10.0.0.3 "user=app target_session_attrs=primary" -c "SELECT current_database()"`), "app")
 }
 
 // copyNodeDirectories runs the commands that `cluster init` has printed for that.

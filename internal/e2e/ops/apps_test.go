@@ -40,6 +40,7 @@ func logIn(ctx context.Context, a admin.Access, proxy string) (*pgx.Conn, error)
 		return nil, err
 	}
 	cfg.Password = a.Password
+	clear(cfg.RuntimeParams) // libpq's keepalives
 	return pgx.ConnectConfig(ctx, cfg)
 }
 

@@ -52,6 +52,12 @@ func TestDeployExtensionsAndNotify(t *testing.T) {
 	}
 	eventually(t, "the alarm", lacking)
 
+	// The new host gets a locale and a package that only the databases tell of.
+	must(t, os.Remove(dir+"/extensions.json"))
+	for _, server := range s[:2] {
+		server.Shell(t, "localedef --no-archive -i sv_SE -f UTF-8 sv_SE.UTF-8")
+	}
+	s[0].Shell(t, `psql -h /run/holdfast/orders -U holdfast app -c "CREATE DATABASE swedish TEMPLATE template0 LOCALE 'sv_SE.UTF-8'"`)
 	holdfast(t, 0, "cluster", "join", dir, "--node", "c="+s[2].Addr)
 	args := []string{dir, "--ssh-config", network.Config, "--timeout", "2m"}
 	if d := deploy(t, args...); !slices.ContainsFunc(d.Changes, func(c string) bool { return strings.HasPrefix(c, "c: install") && strings.HasSuffix(c, "-pgvector") }) {
@@ -59,6 +65,13 @@ func TestDeployExtensionsAndNotify(t *testing.T) {
 	}
 	eventually(t, "readiness", func(context.Context) bool { return strings.Contains(s[0].Shell(t, status), "Failover: ready") })
 	contains(t, s[2].Shell(t, `holdfast notify test --config "$1" >/dev/null; cat /run/told; psql -h /run/holdfast/orders -U holdfast app -Atc "SELECT 'dimensions ' || vector_dims('[1,2,3]'::vector)"`, config), "second orders", "dimensions 3")
+	contains(t, s[2].Shell(t, `psql -h /run/holdfast/orders -U holdfast swedish -Atc "SELECT 'sorted ' || ('z' < U&'\00E4')"`), "sorted true")
+
+	// The owner needs no superuser, also in a database of its own.
+	shop := deploy(t, append(slices.Clone(args), "--database", "shop", "--locale", "sv-SE")...)
+	must(t, s[2].SSH.Upload(t.Context(), shop.PasswordFile, "/root/.pgpass", 0o600))
+	const check = `CREATE EXTENSION IF NOT EXISTS vector; SELECT format('%s %s %s', current_database(), 'adam' < 'Bob', 'z' < U&'\00E4')`
+	contains(t, s[2].Shell(t, `psql -wAt "$1" -c "$2" -c 'CREATE DATABASE own' -c '\c own' -c "$2"`, shop.DSN, check), "shop t t", "own t f")
 	if d := deploy(t, args...); len(d.Changes) > 0 {
 		t.Errorf("the last run changed %q", d.Changes)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -30,9 +31,14 @@ type fixture struct {
 	locale string // "C" where the default is not installed
 }
 
-func start(t *testing.T, bin string) *fixture {
+func start(t *testing.T, bin string, withLocale bool) *fixture {
 	f := &fixture{t: t, pg: pgtest.New(t, bin)}
 	f.pg.InitFromTemplate("-E", "UTF8", "--locale=C", "--lc-ctype="+postgres.CType)
+	if withLocale { // the C library's, which takes a second
+		if exec.Command("localedef", "-i", "en_US", "-f", "UTF-8", f.pg.Socket+"/en_US.UTF-8").Run() == nil {
+			f.pg.Env = append(f.pg.Env, "LOCPATH="+f.pg.Socket)
+		}
+	}
 	f.pg.Start("fsync=off", "shared_buffers=16MB", "log_statement=all")
 	f.SQL = func(ctx context.Context, database, statements string) (string, error) {
 		return f.run(ctx, f.pg.User, database, apps.SessionSettings(0), statements)
@@ -118,17 +124,18 @@ func (f *fixture) catalog() apps.Catalog {
 	return c
 }
 
-func TestApps(t *testing.T) { check(t, pgtest.BinDir(t)) }
+func TestApps(t *testing.T) { check(t, pgtest.BinDir(t), false) }
 
 func TestAppsOnOtherMajors(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for _, major := range []int{13, 17, 19} {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { check(t, testenv.PinnedPostgres(t, major)) })
+		t.Run(fmt.Sprint(major), func(t *testing.T) { check(t, testenv.PinnedPostgres(t, major), major < 15) })
 	}
 }
 
-func check(t *testing.T, bin string) {
-	f := start(t, bin)
+func check(t *testing.T, bin string, withLocale bool) {
+	f := start(t, bin, withLocale)
+	t.Logf("PostgreSQL %d, locale %q", f.major, f.locale)
 	f.checkDatabases()
 	f.checkInterruptions()
 	f.checkReader()

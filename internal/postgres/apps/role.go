@@ -123,7 +123,7 @@ func (s Server) createReader(ctx context.Context, n NewRole, d Database) (statem
 	if err != nil || len(writable) == 0 {
 		return statements, nil, err
 	}
-	others, err := column(ctx, s, d.Name, "SELECT grantee FROM pg_database, aclexplode(datacl) WHERE datname = current_database() AND grantee <> datdba")
+	others, err := column(ctx, s, d.Name, "SELECT grantee FROM pg_database, aclexplode(datacl) WHERE datname = current_database() AND grantee <> datdba AND privilege_type = 'CONNECT'")
 	if !d.Private || len(others) > 0 { // they may rely on it
 		return statements, []string{"every role may create tables in the schema public; to end that, run REVOKE CREATE ON SCHEMA public FROM PUBLIC, and grant it to those that need it"}, err
 	}

@@ -28,7 +28,7 @@ var parts = map[string]part{
 		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
 			DamagedLibraryAndMissingDictionary MissingLocaleIsNoDamage MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
-		{"databases and roles", in("e2e/ops", "DatabasesAndRoles")},
+		{"databases and roles", in("e2e/ops", "DatabasesAndRoles DjangoMigratesAndTests RailsMigratesAndTests")},
 		{"their SQL on other majors", in("postgres/apps", "AppsOnOtherMajors")},
 		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
 		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
@@ -80,7 +80,7 @@ var parts = map[string]part{
 	"upgrade": {parallel: 1, guards: []guard{
 		{"import", in("e2e/importdb", "Offline RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
-		{"major upgrade", in("e2e/upgrade", `PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
+		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
 		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},

@@ -120,8 +120,33 @@ func FindExisting(ctx context.Context, h *connect.Member, admin *pgx.Conn, name 
 	}
 	delete(objects, `schema "public"`)
 	delete(objects, `extension "plpgsql"`)
+	if err := omitTemplateExtensions(ctx, h, objects); err != nil {
+		return o, err
+	}
 	noLargeObjects, err := pgsql.Value[bool](ctx, c, "SELECT NOT EXISTS (SELECT FROM pg_largeobject_metadata)")
 	return ExistingDatabase{oids[0], len(objects) == 0 && noLargeObjects}, err
+}
+
+// omitTemplateExtensions deletes the extensions that every new database starts with.
+func omitTemplateExtensions(ctx context.Context, h *connect.Member, objects catalog.Schema) error {
+	for name := range objects {
+		if !strings.HasPrefix(name, "extension ") {
+			return nil // the database is not empty anyway
+		}
+	}
+	if len(objects) == 0 {
+		return nil
+	}
+	c, err := h.Connect(ctx, "template1", nil)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(c)
+	template, err := catalog.ReadSchema(ctx, c, "")
+	for name := range template {
+		delete(objects, name)
+	}
+	return err
 }
 
 // renameDatabases runs ALTER DATABASE RENAME with a change of state. It ends the sessions that the statements wait for.
