@@ -144,3 +144,17 @@ func TestApplicationKeepsWorking(t *testing.T) {
 	s.require("the extensions", got, `{"citext app","uuid-ossp app"}`)
 	s.require("their owners in pg_shdepend", here("SELECT string_agg(refobjid::regrole::text, ' ') FROM pg_shdepend WHERE classid = 'pg_extension'::regclass"), "app app")
 }
+
+// TestReplacesANewDatabase imports over one that has only the extensions that every new database gets.
+func TestReplacesANewDatabase(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t, 0)
+	s.createImportRole()
+	s.Primary().Exec("template1", "CREATE EXTENSION pg_buffercache SCHEMA public")
+	s.Primary().MustRun("database", "create", "blog")
+	s.create("blog", oneTable)
+	s.Primary().Exec("blog", "CREATE EXTENSION pgrowlocks SCHEMA public")
+	s.check(4, nil, "that is not empty")
+	s.Primary().Exec("blog", "DROP EXTENSION pgrowlocks")
+	s.check(0, nil, "The empty database blog of this cluster is replaced")
+}

@@ -42,12 +42,13 @@ type serverFacts struct {
 	ICU       bool     `json:"icu"` // a database can use it
 	SCRAMOnly bool     `json:"scram_only"`
 	AllRoles  []string `json:"all_roles"`
+	Initial   string   `json:"initial"` // the superuser that initdb created
 }
 
 // The rules with the method cert are those of replication.
 const serverSQL = `SELECT major, major >= 15 AND EXISTS (SELECT FROM pg_collation WHERE collprovider = 'i') AS icu,
 	NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE type <> 'local' AND auth_method NOT IN ('scram-sha-256', 'md5', 'reject', 'cert')) AS scram_only,
-	ARRAY(SELECT rolname FROM pg_authid) AS all_roles
+	ARRAY(SELECT rolname FROM pg_authid) AS all_roles, pg_get_userbyid(10) AS initial
 	FROM (SELECT current_setting('server_version_num')::int / 10000) v (major)`
 
 // databasesSQL reads through jsonb, because the columns differ between major versions.

@@ -141,8 +141,8 @@ func (s Server) DropRole(ctx context.Context, name string) (Result, error) {
 	switch {
 	case err != nil:
 		return Result{}, err
-	case !exists && c.hasRole(name):
-		return Result{}, CheckName(name)
+	case name == c.server.Initial || !exists && c.hasRole(name):
+		return Result{}, refuse("the role %s belongs to Postgres or holdfast: see `holdfast role list` for the others", name)
 	case !exists:
 		return Result{Role: name}, s.awaitStandbys(ctx)
 	}

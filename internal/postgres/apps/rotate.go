@@ -40,6 +40,8 @@ func (s Server) Rotate(ctx context.Context, role, verifier string) (Result, erro
 		return Result{}, err
 	case r.OldLogin != "":
 		return Result{}, refuse("the last rotation is not finished, so both %s and %s can log in. Once all clients use %[2]s, add --finish. If you lack its password, add --cancel", r.OldLogin, r.Login)
+	case role == c.server.Initial:
+		return Result{}, refuse(`major upgrades need the login %s, so it cannot alternate with another: change its password with psql's \password`, role)
 	case r.Login == "":
 		return Result{}, refuse("the role %s cannot log in, so it has no password to rotate", role)
 	}
@@ -59,12 +61,11 @@ func (s Server) Rotate(ctx context.Context, role, verifier string) (Result, erro
 	attributes, err := column(ctx, s, maintenanceDatabase, `SELECT format('%sSUPERUSER %sREPLICATION CONNECTION LIMIT %s VALID UNTIL %L',
 		CASE WHEN NOT rolsuper THEN 'NO' END, CASE WHEN NOT rolreplication THEN 'NO' END, rolconnlimit, CASE WHEN rolvaliduntil > now() THEN rolvaliduntil ELSE 'infinity' END)
 		FROM pg_authid WHERE oid = `+roleOID(role))
-	if err != nil || len(attributes) == 0 {
+	if err != nil {
 		return Result{}, fmt.Errorf("read the role's attributes: %w", err)
 	}
-	// Copying the rows keeps lists such as search_path as they are quoted.
-	statements = append(statements, "ALTER ROLE "+ident(next)+" LOGIN "+attributes[0]+" PASSWORD "+literal(verifier), markSecond(second, mark))
-	if next == second {
+	statements = append(statements, "ALTER ROLE "+ident(next)+" LOGIN "+strings.Join(attributes, "")+" PASSWORD "+literal(verifier), markSecond(second, mark))
+	if next == second { // copying the rows keeps lists such as search_path as they are quoted
 		statements = append(statements, "DELETE FROM pg_db_role_setting WHERE setrole = "+roleOID(second),
 			"INSERT INTO pg_db_role_setting SELECT setdatabase, "+roleOID(second)+", setconfig FROM pg_db_role_setting WHERE setrole = "+roleOID(role))
 	}
