@@ -33,9 +33,11 @@ func (n *node) apps() apps.Server {
 	}}
 }
 
+func (n *node) runsPostgres() bool { return n.found.ours && n.found.active && n.found.hasData }
+
 // runningMember returns a node on which Postgres should answer, or nil.
 func (d *Deployment) runningMember() *node {
-	if i := slices.IndexFunc(d.nodes, func(n *node) bool { return !n.Witness && n.found.active && n.found.hasData }); i >= 0 {
+	if i := slices.IndexFunc(d.nodes, (*node).runsPostgres); i >= 0 {
 		return d.nodes[i]
 	}
 	return nil

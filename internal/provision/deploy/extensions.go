@@ -90,7 +90,9 @@ func (d *Deployment) learnNeeds(ctx context.Context) {
 	needs, err := member.apps().Needs(ctx)
 	d.neededLocales = sortedSet(d.neededLocales, needs.Locales)
 	packages, failed := member.ssh.Script(ctx, packagesScript, append([]string{strconv.Itoa(member.major())}, needs.Extensions...)...)
-	d.Extensions = sortedSet(d.Extensions, slices.DeleteFunc(strings.Fields(packages), func(name string) bool { return !IsExtensionName(name) }))
+	if bin := member.bin(); bin == "" || filepath.Clean(bin) == remote.PostgresBinDir(member.major()) { // another server does not use packages
+		d.Extensions = sortedSet(d.Extensions, slices.DeleteFunc(strings.Fields(packages), func(name string) bool { return !IsExtensionName(name) }))
+	}
 	if err := errors.Join(err, failed); err != nil {
 		d.warn("%s cannot list all locales and extensions that the databases need (%v); check `holdfast status` for alarms on the new hosts", member.Name, err)
 	}
@@ -112,7 +114,7 @@ func (d *Deployment) memberOutsideOnly(ctx context.Context) *node {
 			continue
 		}
 		err := n.inspect(ctx)
-		if err == nil && n.found.ours && n.found.active && n.found.hasData {
+		if err == nil && n.runsPostgres() {
 			return n
 		}
 	}

@@ -78,7 +78,7 @@ var parts = map[string]part{
 	}},
 
 	"upgrade": {parallel: 1, guards: []guard{
-		{"import", in("e2e/importdb", "Offline RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut")},
+		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
