@@ -55,7 +55,7 @@ func newClusterDeployCmd(env command.Env) *cobra.Command {
 	f.BoolVar(&o.AcceptLoss, "yes", false, "with --upgrade: give up unlogged rows and logical slots")
 	f.IntVar(&o.Postgres, "postgres", 0, "PostgreSQL `major` version (default: the installed one, or the distribution's)")
 	f.BoolVar(&o.PGDG, "pgdg", false, "add the PGDG apt repository, which has every major version (default: 18)")
-	f.StringSliceVar(&o.Extensions, "extension", nil, "install the package postgresql-MAJOR-`NAME` on every host, such as pgvector, and create its extension; later hosts get it too")
+	f.StringSliceVar(&o.Extensions, "extension", nil, "install postgresql-MAJOR-`NAME` everywhere, and create its extension")
 	f.StringVar(&o.Database, "database", "app", "role and database to create; without this flag, only in a cluster that has no database yet")
 	f.StringVar(&o.Locale, "locale", "", "how that database sorts text (default: en-US)")
 	f.StringVar(&o.notify, "notify", "", command.NotifyFileUsage+"; it is set on running nodes too, and tested")
