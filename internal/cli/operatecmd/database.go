@@ -77,7 +77,11 @@ func keptPassword(a admin.Access) string {
 }
 
 func newDatabaseCmd(env command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "database", Short: "Create, list or drop applications' databases"}
+	cmd := &cobra.Command{
+		Use:     "database",
+		Short:   "Create, list or drop applications' databases",
+		Example: "  holdfast database create shop\n  holdfast database list",
+	}
 	cmd.AddCommand(newDatabaseCreateCmd(env), newDatabaseListCmd(env), newDatabaseDropCmd(env))
 	return cmd
 }

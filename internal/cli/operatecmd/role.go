@@ -18,7 +18,11 @@ import (
 )
 
 func newRoleCmd(env command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "role", Short: "Create, list or drop roles, and rotate passwords"}
+	cmd := &cobra.Command{
+		Use:     "role",
+		Short:   "Create, list or drop roles, and rotate passwords",
+		Example: "  holdfast role create reports --database shop --read-only\n  holdfast role rotate shop",
+	}
 	cmd.AddCommand(newRoleCreateCmd(env), newRoleListCmd(env), newRoleRotateCmd(env), newRoleDropCmd(env))
 	return cmd
 }
