@@ -45,6 +45,7 @@ type Proxy struct {
 	ReadListen   string `yaml:"read_listen"`
 	DirectListen string `yaml:"direct_listen"` // unpooled, beside a pooled Listen
 	HTTP         HTTP   `yaml:"http"`          // off by default
+	Containers   bool   `yaml:"containers"`    // serve the loopback ports to the containers on Docker's bridge networks too
 
 	Pool         bool      `yaml:"pool"`
 	PoolSize     int       `yaml:"pool_size"`     // server connections per role and database; 0 for no limit of its own
@@ -239,4 +240,14 @@ func WithProxyCredential(file string, data []byte, token, ca string) ([]byte, er
 		return nil, fmt.Errorf("%s: cannot edit a file of this layout: write its keys token and ca as `holdfast proxy issue` does", file)
 	}
 	return []byte(text), nil
+}
+
+var proxyContainersKey = regexp.MustCompile(`(?m)^(# )?containers[ \t]*:.*\n`)
+
+// WithContainers returns a proxy.yaml that also serves Docker's containers.
+func WithContainers(file string, data []byte) ([]byte, error) {
+	text, _ := fileText(file, data)
+	text = proxyContainersKey.ReplaceAllString(strings.TrimRight(text, "\n")+"\n", "") + "containers: true\n"
+	_, err := ParseProxy(file, []byte(text))
+	return []byte(text), err
 }

@@ -98,14 +98,18 @@ func Run(ctx context.Context, o Options) error {
 	defer fail(nil)
 	p.fail = fail
 
+	open := func(l net.Listener, serve func(net.Conn)) {
+		p.work.Go(func() { p.accept(serving, l, serve) })
+		p.work.Go(func() { p.acceptContainers(stopping, l, serve) })
+	}
 	if p.pool != nil {
-		p.work.Go(func() { p.accept(serving, listeners[portPooled], func(c net.Conn) { p.servePooled(serving, c) }) })
+		open(listeners[portPooled], func(c net.Conn) { p.servePooled(serving, c) })
 		p.work.Go(func() { p.pool.Run(serving) })
 		p.work.Go(func() { p.followDrains(serving) })
 	}
 	for _, kind := range []portKind{portWrite, portRead} {
 		if l, connect := listeners[kind], p.connectTo(kind, nil); l != nil {
-			p.work.Go(func() { p.accept(serving, l, func(c net.Conn) { p.serveClient(serving, c, kind, connect) }) })
+			open(l, func(c net.Conn) { p.serveClient(serving, c, kind, connect) })
 		}
 	}
 	if l := listeners[portHTTP]; l != nil {

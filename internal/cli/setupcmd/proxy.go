@@ -84,6 +84,7 @@ func proxyFlags(f *pflag.FlagSet, c *config.Proxy) {
 	f.StringVar(&c.DirectListen, "direct-listen", c.DirectListen, "with --pool: an unpooled address that leads to the primary")
 	f.StringVar(&c.HTTP.Listen, "http-listen", c.HTTP.Listen, "address for /health, /ready, /live and /metrics (default: none)")
 	f.StringVar(&c.HTTP.Token, "http-token", c.HTTP.Token, "file with the token for /metrics; required unless --http-listen is a loopback address")
+	f.BoolVar(&c.Containers, "containers", c.Containers, "also serve the containers on Docker's bridge networks")
 	f.BoolVar(&c.Pool, "pool", c.Pool, "pool the server connections of --listen")
 	f.IntVar(&c.PoolSize, "pool-size", c.PoolSize, "limit of server connections per role and database (default: none)")
 	f.StringVar(&c.PoolSessions, "pool-sessions", c.PoolSessions, "isolated, or shared between pooled clients")
