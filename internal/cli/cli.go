@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/cmdtree"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/datacmd"
+	"github.com/holdfast-db/holdfast/internal/cli/forward"
 	"github.com/holdfast-db/holdfast/internal/cli/measurecmd"
 	"github.com/holdfast-db/holdfast/internal/cli/operatecmd"
 	"github.com/holdfast-db/holdfast/internal/cli/provecmd"
@@ -21,7 +22,7 @@ import (
 func Run(ctx context.Context, env command.Env) int { return cmdtree.Run(ctx, env, newRoot(env)) }
 
 func newRoot(env command.Env) *cobra.Command {
-	return cmdtree.New(env,
+	root := cmdtree.New(env,
 		cmdtree.Group{ID: "measure", Title: "Measure and choose a setup:", Commands: measurecmd.Commands(env, setupcmd.NewClusterInitCmd)},
 		cmdtree.Group{ID: "setup", Title: "Set up a cluster and connect to it:", Commands: setupcmd.Commands(env)},
 		cmdtree.Group{ID: "run", Title: "Operate a cluster:", Commands: operatecmd.Commands(env)},
@@ -29,4 +30,6 @@ func newRoot(env command.Env) *cobra.Command {
 		cmdtree.Group{ID: "sqlite", Title: "Run SQLite:", Commands: sqlitecmd.Commands(env)},
 		cmdtree.Group{ID: "prove", Title: "Prove what survives a failure:", Commands: provecmd.Commands(env)},
 	)
+	forward.Attach(env, root)
+	return root
 }

@@ -52,7 +52,7 @@ func TestHelpFitsAScreen(t *testing.T) {
 // withoutJSON are the commands that run until they are stopped, or whose exit code says everything.
 var withoutJSON = []string{
 	"cluster demo", "sqlite exec", "sqlite follow", "sqlite replicate", "sqlite run",
-	"backup pin", "branch drop", "lab clean", "node stop", "proxy issue", "proxy revoke", "simdisk attach",
+	"backup pin", "branch drop", "lab clean", "node stop", "proxy issue", "proxy revoke", "psql", "simdisk attach",
 }
 
 func TestFlagsAgree(t *testing.T) {

@@ -75,8 +75,11 @@ var rareFlags = []struct {
 	{"Paths and ports", "init", regexp.MustCompile(`^(etc|state|run|data|bin|user|(agent-|http-)?port)$`)},
 	{"Bucket access", "init", regexp.MustCompile(`^archive-`)},
 	{"Bucket access", "", regexp.MustCompile(`(^|-)(aws-profile|ca-file|path-style|region|age-identity-file)$`)},
-	{"What to install", "deploy", regexp.MustCompile(`^(binary|package|postgres|pgdg|database)$`)},
-	{"Reaching the hosts", "deploy", regexp.MustCompile(`^(ssh-config|timeout)$`)},
+	{"What to install", "deploy", regexp.MustCompile(`^(binary|package|postgres|pgdg|database|reboot)$`)},
+	{"Reaching the hosts", "deploy", regexp.MustCompile(`^(ssh|ssh-config|timeout|only|forget-proxy)$`)},
+	{"Changes for all members", "deploy", regexp.MustCompile(`^(keep|(copy-)?bucket-key)$`)},
+	{"Limits", "proxy", regexp.MustCompile(`^(max-.*|hold-timeout)$`)},
+	{"On a member", "diagnose", regexp.MustCompile(`^(config|member)$`)},
 	{"With --write", "advise", regexp.MustCompile(`^(setup|name|archive|archive-endpoint|node)$`)},
 }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"slices"
 
 	"github.com/mattn/go-isatty"
 	"github.com/spf13/cobra"
@@ -26,6 +27,17 @@ type Env struct {
 // ErrSilent ends a command whose output has already said everything.
 var ErrSilent = errors.New("already reported")
 
+// ForwardedEnv is set for a command that --cluster runs on a member: to the value of --member, or to AnyMember.
+const (
+	ForwardedEnv = "HOLDFAST_FORWARDED"
+	AnyMember    = "*"
+)
+
+// NamesServer reports whether libpq's variables choose a Postgres server.
+func NamesServer(env Env) bool {
+	return slices.ContainsFunc([]string{"PGHOST", "PGHOSTADDR", "PGPORT", "PGSERVICE"}, func(name string) bool { return env.Getenv(name) != "" })
+}
+
 // IsTerminal reports whether stream is a terminal.
 func IsTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
@@ -37,14 +49,23 @@ func IsTerminal(stream any) bool {
 func LinuxOnly(name string) *cobra.Command {
 	return &cobra.Command{
 		Use:                name,
-		Short:              "(Linux only)",
+		Short:              placeholderSummary,
 		DisableFlagParsing: true,
 		Args:               cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return fmt.Errorf("`%s` needs Linux, and this is %s; run it on a Linux server or in a Linux VM", cmd.CommandPath(), runtime.GOOS)
+			advice := "run it on a Linux server or in a Linux VM"
+			if cmd.Flag("cluster") != nil {
+				advice = "add --cluster DIR to run it on a member"
+			}
+			return fmt.Errorf("`%s` needs Linux, and this is %s; %s", cmd.CommandPath(), runtime.GOOS, advice)
 		},
 	}
 }
+
+const placeholderSummary = "(runs on Linux)"
+
+// IsPlaceholder reports whether cmd is from LinuxOnly.
+func IsPlaceholder(cmd *cobra.Command) bool { return cmd.Short == placeholderSummary }
 
 // HiddenLinuxOnly is LinuxOnly for a hidden command.
 func HiddenLinuxOnly(name string) *cobra.Command {

@@ -63,7 +63,7 @@ func nobodyRuns(configured []string) error {
 		name, file = filepath.Base(filepath.Dir(configured[0])), configured[0]
 	}
 	return fmt.Errorf("no agent runs on this host: start it with `systemctl start holdfast-node@%s`, or `holdfast node --config %s`. "+
-		"If it uses a custom runtime directory, pass --config FILE or set HOLDFAST_CONFIG", name, file)
+		"If it uses a custom runtime directory, pass --config FILE or set HOLDFAST_CONFIG. On a workstation, add --cluster DIR", name, file)
 }
 
 // ReadTimeout bounds a GET request. It is a variable so that tests can shorten it.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
@@ -39,4 +40,25 @@ func LoadConfig(env command.Env, file string) (*config.Node, error) {
 		return nil, fmt.Errorf("%s is a proxy's file: run this command on a member, with its node.yaml", file)
 	}
 	return config.ParseNode(file, b)
+}
+
+// LoadMember reads the node.yaml that ConfigFileUsage describes.
+func LoadMember(env command.Env, file string) (*config.Node, error) {
+	if file = ConfigFile(env, file); file == "" {
+		return nil, errors.New("name the cluster's directory with --cluster DIR, or on a member its node.yaml with --config FILE")
+	}
+	return LoadConfig(env, file)
+}
+
+// Superuser needs no password on a member's socket, if the system user is root or Postgres's.
+const Superuser = "holdfast"
+
+// PostgresSocket returns the socket directory and the port of a member's Postgres.
+func PostgresSocket(c *config.Node) (dir, port string, err error) {
+	self, _ := c.Self()
+	if self.Witness {
+		return "", "", fmt.Errorf("%s is a witness, which runs no Postgres: use another member", c.Node)
+	}
+	_, port, err = net.SplitHostPort(self.Postgres)
+	return c.Run, port, err
 }

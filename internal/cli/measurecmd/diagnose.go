@@ -1,6 +1,7 @@
 package measurecmd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose/show"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
@@ -25,7 +27,7 @@ import (
 type diagnoseFlags struct {
 	length, interval       time.Duration
 	asJSON, watch, verbose bool
-	html, database         string
+	html, database, config string
 	defaults               diagnose.Defaults
 	noPassword             bool
 	password               func(user string) (string, error)
@@ -42,7 +44,8 @@ where transactions spend their time, whether storage is the bottleneck, and what
 
 DSN is a URL, a keyword/value string or a database name, as in psql. What it leaves out comes from
 -h, -p and -U, and then from PGHOST, PGSERVICE and the other libpq settings. Use a role with
-pg_monitor. Run on the database host to include CPU and device metrics.`,
+pg_monitor. Run on the database host to include CPU and device metrics. On a member of a
+holdfast cluster, the default is that member's Postgres.`,
 		Example: `  holdfast diagnose
   holdfast diagnose -h db1 -U monitor -d app
   holdfast diagnose "host=db1 user=monitor dbname=app" --for 60s --html db1.html
@@ -67,13 +70,17 @@ pg_monitor. Run on the database host to include CPU and device metrics.`,
 			if len(args) == 1 {
 				dsn = args[0]
 			}
-			return runDiagnose(cmd.Context(), env, dsn, f)
+			if err := f.defaultToMember(env, dsn); err != nil {
+				return err
+			}
+			return runDiagnose(cmd.Context(), env, cmp.Or(dsn, f.database), f)
 		},
 	}
 	cmd.Flags().StringVarP(&f.defaults.Host, "host", "h", "", "host or socket directory of the server")
 	cmd.Flags().StringVarP(&f.defaults.Port, "port", "p", "", "port of the server")
 	cmd.Flags().StringVarP(&f.defaults.User, "username", "U", "", "role to connect as")
 	cmd.Flags().StringVarP(&f.database, "dbname", "d", "", "database to connect to, or a DSN")
+	cmd.Flags().StringVar(&f.config, "config", "", "node.yaml `file` of the member to sample (default: this host's)")
 	cmd.Flags().BoolVarP(&f.noPassword, "no-password", "w", false, "never ask for a password")
 	cmd.Flags().Bool("help", false, "help for diagnose") // cobra's own would take -h
 	cmd.Flags().Lookup("help").Hidden = true
@@ -85,6 +92,25 @@ pg_monitor. Run on the database host to include CPU and device metrics.`,
 	cmd.Flags().BoolVar(&f.watch, "watch", false, "repeat until interrupted; with --json, print one line per report")
 	cmd.Flags().BoolVarP(&f.verbose, "verbose", "v", false, "print the full report: waits, statements, rates and host metrics")
 	return cmd
+}
+
+// defaultToMember chooses the Postgres of the member on this host, unless the user has named a server.
+func (f *diagnoseFlags) defaultToMember(env command.Env, dsn string) error {
+	file := localnode.ConfigFile(env, f.config)
+	namesServer := strings.ContainsAny(dsn, "=:") || f.defaults.Host != "" || f.defaults.Port != "" || f.config == "" && command.NamesServer(env)
+	if file == "" || namesServer {
+		return nil
+	}
+	c, err := localnode.LoadConfig(env, file)
+	if err == nil {
+		f.defaults.Host, f.defaults.Port, err = localnode.PostgresSocket(c)
+	}
+	if err != nil && f.config == "" && env.Getenv(command.ForwardedEnv) == "" {
+		fmt.Fprintf(env.Stderr, "Warning: using libpq's default server, and not this host's member: %v\n", err)
+		return nil
+	}
+	f.defaults.User, f.database = cmp.Or(f.defaults.User, env.Getenv("PGUSER"), localnode.Superuser), cmp.Or(f.database, env.Getenv("PGDATABASE"), "postgres")
+	return err
 }
 
 // helpForBareHost keeps -h without a value as the way to ask for help.

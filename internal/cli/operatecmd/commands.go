@@ -11,5 +11,5 @@ import (
 
 // Commands returns the group's top-level commands.
 func Commands(env command.Env) []*cobra.Command {
-	return append(adminCmds(env), newStatusCmd(env), newPagesCmd(env), newDiskCmd(env), newDatabaseCmd(env), newRoleCmd(env))
+	return append(adminCmds(env), newStatusCmd(env), newPagesCmd(env), newDiskCmd(env), newDatabaseCmd(env), newRoleCmd(env), newPsqlCmd(env), newLogsCmd(env))
 }

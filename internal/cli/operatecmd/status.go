@@ -32,8 +32,9 @@ func runStatusWeb(ctx context.Context, env command.Env, f *localnode.Agent, addr
 	if err := command.PrintJSONOrText(env.Stdout, asJSON, map[string]string{"url": page}, page+"\n"); err != nil {
 		return err
 	}
-	if u, err := url.Parse(page); err == nil {
-		fmt.Fprintf(env.Stderr, "Anybody with this address can read the page. Ctrl-C stops it.\nFrom another machine, first run `ssh -L %[1]s:%[2]s HOST` or `kubectl port-forward POD %[1]s`.\n", u.Port(), u.Host)
+	fmt.Fprintln(env.Stderr, "Anybody with this address can read the page. Ctrl-C stops it.")
+	if u, err := url.Parse(page); err == nil && env.Getenv(command.ForwardedEnv) == "" {
+		fmt.Fprintf(env.Stderr, "From another machine, first run `ssh -L %[1]s:%[2]s HOST` or `kubectl port-forward POD %[1]s`.\n", u.Port(), u.Host)
 	}
 	<-ctx.Done()
 	return nil

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -31,6 +32,8 @@ type Cmd struct {
 	Args           []string
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
+	// Terminal gives the program a terminal, which also carries Ctrl-C. Stdin must be this process's terminal.
+	Terminal bool
 }
 
 // Quote makes each word one word for a POSIX shell.
@@ -92,8 +95,6 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, "ssh", h.arguments(c.Args)...)
-	// Ctrl-C must reach only holdfast, which still needs ssh to clean up.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.WaitDelay = 5 * time.Second // a ControlPersist master keeps the streams open
 	stderr := tailbuf.Buffer{Limit: 4 << 10}
 	cmd.Stderr = &stderr
@@ -103,7 +104,7 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 	if c.Stdout != nil {
 		cmd.Stdout = &afterMarker{w: c.Stdout}
 	}
-	stdin, err := cmd.StdinPipe()
+	feed, err := connectInput(cmd, c)
 	if err != nil {
 		return err
 	}
@@ -112,12 +113,7 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 	} else if err != nil {
 		return fmt.Errorf("%s: %w", h.Target, err)
 	}
-	go func() {
-		if c.Stdin != nil {
-			_, _ = io.Copy(stdin, c.Stdin)
-		}
-		_ = stdin.Close()
-	}()
+	go feed()
 	err = cmd.Wait()
 	var exit *exec.ExitError
 	switch {
@@ -129,6 +125,25 @@ func (h Host) Exec(ctx context.Context, c Cmd) error {
 		return &Error{Target: h.Target, Code: exit.ExitCode(), Stderr: strings.ReplaceAll(stderr.String(), "\r", "")}
 	}
 	return fmt.Errorf("%s: %w", h.Target, err)
+}
+
+// connectInput returns a function that passes c.Stdin to ssh.
+func connectInput(cmd *exec.Cmd, c Cmd) (feed func(), err error) {
+	if c.Terminal {
+		cmd.Args = slices.Concat([]string{"ssh", "-tt", "-e", "none", "-o", "LogLevel=ERROR"}, cmd.Args[2:]) // in place of -T
+		cmd.Stdin = c.Stdin
+		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // ssh restores the terminal
+		return func() {}, nil
+	}
+	// Ctrl-C must reach only holdfast, which still needs ssh to clean up.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	stdin, err := cmd.StdinPipe()
+	return func() {
+		if c.Stdin != nil {
+			_, _ = io.Copy(stdin, c.Stdin)
+		}
+		_ = stdin.Close()
+	}, err
 }
 
 // Run runs a program and returns its standard output.
