@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -16,10 +17,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/statustext"
 	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 )
 
 func newConfigSetCmd(env command.Env) *cobra.Command {
 	var first bool
+	var memory string
 	cmd := &cobra.Command{
 		Use:   "set [NAME=VALUE …] [--hba RULE]",
 		Short: "Set Postgres settings or add pg_hba rules on all members",
@@ -27,10 +30,34 @@ func newConfigSetCmd(env command.Env) *cobra.Command {
 			"members reload. Those that are down or join later apply it when they connect.\n\n" +
 			"Cluster-wide settings override node.yaml and postgresql.conf, but not ALTER SYSTEM.\n" +
 			"Cluster-wide rules come before those in node.yaml.",
-		Example: "  holdfast config set work_mem=16MB max_connections=300\n  holdfast config set --hba 'hostssl app app 10.1.0.0/16 scram-sha-256'",
+		Example: "  holdfast config set work_mem=16MB max_connections=300\n  holdfast config set --memory 32GB\n  holdfast config set --hba 'hostssl app app 10.1.0.0/16 scram-sha-256'",
 	}
 	cmd.Flags().BoolVar(&first, "first", false, "put the rules before the existing ones; the first match wins")
-	return withSettingsChange(env, cmd, func(args, rules []string) (pgsettings.Change, error) { return pgsettings.ParseSet(args, rules, first) })
+	cmd.Flags().StringVar(&memory, "memory", "", "size the memory settings for hosts with this much `RAM`, such as 32GB")
+	return withSettingsChange(env, cmd, func(args, rules []string) (pgsettings.Change, error) {
+		args, err := withMemorySettings(args, memory)
+		if err != nil {
+			return pgsettings.Change{}, err
+		}
+		return pgsettings.ParseSet(args, rules, first)
+	})
+}
+
+// withMemorySettings adds the settings for that much RAM which args do not name.
+func withMemorySettings(args []string, ram string) ([]string, error) {
+	if ram == "" {
+		return args, nil
+	}
+	sized, err := clustergen.MemorySettings(ram)
+	if err != nil {
+		return nil, fmt.Errorf("--memory: %w", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(sized)) {
+		if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(strings.ToLower(arg), name+"=") }) {
+			args = append(args, name+"="+sized[name])
+		}
+	}
+	return args, nil
 }
 
 func newConfigUnsetCmd(env command.Env) *cobra.Command {
