@@ -11,6 +11,11 @@ import (
 //go:embed holdfast-node@.service
 var NodeUnit string
 
+// ProxyUnit is the systemd unit holdfast-proxy@.service.
+//
+//go:embed holdfast-proxy@.service
+var ProxyUnit string
+
 // Needrestart is a file for /etc/needrestart/conf.d that exempts holdfast's units.
 //
 //go:embed needrestart.conf

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
@@ -25,7 +26,8 @@ func newClusterJoinCmd(env command.Env) *cobra.Command {
 		Long: "Write the node.yaml and certificate of a new member into DIR, the output of `holdfast cluster init`.\n" +
 			"Run it on the machine that has the CA key; no host is contacted. When the new agent starts, it joins\n" +
 			"the cluster, clones the primary and becomes a standby. The other members need no change or restart.\n\n" +
-			"Paths, ports and settings are copied from another node.yaml in DIR, or from --from.",
+			"Paths, ports and settings are copied from another node.yaml in DIR, or from --from. `holdfast cluster\n" +
+			"deploy` then installs the member, with the running cluster's archive and notify sections.",
 		Example: "  holdfast cluster join orders --node d=10.0.0.4 --node e=10.0.0.5\n  holdfast cluster join orders --node w=10.0.0.9,witness",
 		Args:    command.WantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -40,6 +42,11 @@ func newClusterJoinCmd(env command.Env) *cobra.Command {
 					return command.WithCode(command.ExitRefused, err)
 				} else if err != nil {
 					return err
+				}
+				if j.Replace {
+					if err := clusterdir.ForgetMember(j.Dir, c.Node); err != nil {
+						return err
+					}
 				}
 				fmt.Fprintln(text, joinSteps(j.Dir, c))
 				self, _ := c.Self()

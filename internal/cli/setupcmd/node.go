@@ -61,6 +61,7 @@ func newNodeCmd(env command.Env) *cobra.Command {
 // newNodeCheckArchivesCmd is for `cluster deploy --dry-run`, on a host that has nothing installed yet.
 func newNodeCheckArchivesCmd(env command.Env) *cobra.Command {
 	var file string
+	var write bool
 	cmd := &cobra.Command{
 		Use: "check-archives --config FILE", Short: "Check that this host can read the archives in node.yaml", Hidden: true,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -68,10 +69,14 @@ func newNodeCheckArchivesCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if write {
+				return node.CheckBucketKeys(cmd.Context(), c)
+			}
 			return node.CheckArchiveAccess(cmd.Context(), c)
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
+	cmd.Flags().BoolVar(&write, "write", false, "write, read and delete an object, to try a new key")
 	return cmd
 }
 

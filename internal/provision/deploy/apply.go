@@ -38,10 +38,14 @@ func (d *Deployment) steps(n *node) (steps []step) {
 		}})
 	}
 	steps = append(steps, d.programSteps(n)...)
-	if !n.found.started() {
-		steps = append(steps, step{"write " + n.config.Identity, n.configure})
+	if !n.found.started() && n.dir != "" {
+		what := "write " + n.config.Identity
+		if n.copiedFrom != "" {
+			what += ", with the sections archive and notify of " + n.copiedFrom
+		}
+		steps = append(steps, step{what, n.configure})
 	}
-	return slices.Concat(steps, n.fileSteps(), d.notifySteps(n))
+	return slices.Concat(steps, n.fileSteps(), d.keySteps(n), d.configSteps(n))
 }
 
 func (n *node) write(file, text string) step {
@@ -75,12 +79,15 @@ func (d *Deployment) run(ctx context.Context, n *node, steps []step) error {
 // Apply upgrades the members if that was asked for, and installs what is missing. It starts the
 // agents once all of them pass `holdfast node --check`.
 func (d *Deployment) Apply(ctx context.Context) error {
+	if err := d.access.Save(d.Dir); err != nil {
+		d.warn("the ssh options and the proxies' hosts are not remembered: %v", err)
+	}
 	if d.Upgrade {
 		if err := d.upgrade(ctx); err != nil {
 			return err
 		}
 	}
-	if err := d.saveNotify(); err != nil {
+	if err := d.saveEdits(); err != nil {
 		return err
 	}
 	err := d.runSteps(ctx, d.steps)

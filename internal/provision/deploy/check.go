@@ -19,6 +19,9 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 	if err = d.followCluster(ctx); err == nil {
 		err = d.inspect(ctx)
 	}
+	if err == nil {
+		err = d.copyFromMember(ctx)
+	}
 	if err == nil && d.Upgrade {
 		d.programSum, err = d.sumProgram(ctx)
 	}
@@ -27,6 +30,12 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 	}
 	if problems := d.problems(); len(problems) > 0 {
 		return nil, fmt.Errorf("%w, and no host was changed:\n  %s", ErrRefused, strings.Join(problems, "\n  "))
+	}
+	if err := d.checkRetention(); err != nil {
+		return nil, err
+	}
+	if err := d.tryKeys(ctx); err != nil {
+		return nil, err
 	}
 	if d.Upgrade {
 		if plan, err = d.planUpgrade(ctx); err != nil {
@@ -44,14 +53,15 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 			plan = append(plan, n.Name+": enable and start "+n.unit())
 		}
 		if n.found.started() && !n.found.sameConfig {
-			d.warn("%s: %s differs from the one in %s and is kept; edit it on the host and run `holdfast config reload`", n.Name, n.configFile(), n.dir)
+			d.warn("%s: %s differs from the one in %s and is kept; to change it, edit it on the host and run `holdfast config reload`", n.Name, n.configFile(), n.dir)
 		}
 		d.warnOfKeptFiles(n)
 		if first := d.nodes[0]; n.found.OS != first.found.OS && !n.Witness && !first.Witness {
 			d.warn("%s runs %s and %s runs %s; different collations can break text indexes after a failover", first.Name, first.found.OS, n.Name, n.found.OS)
 		}
 	}
-	return append(plan, d.planDatabase(ctx)...), nil
+	onProxies, err := d.checkProxies(ctx)
+	return slices.Concat(plan, d.planDatabase(ctx), onProxies), err
 }
 
 func (d *Deployment) inspect(ctx context.Context) error {
@@ -61,7 +71,7 @@ func (d *Deployment) inspect(ctx context.Context) error {
 	d.learnNeeds(ctx)
 	return remote.Each(d.nodes, func(_ int, n *node) error {
 		err := d.inspectExtensions(ctx, n)
-		return errors.Join(err, d.inspectNotify(ctx, n))
+		return errors.Join(err, d.inspectConfig(ctx, n))
 	})
 }
 

@@ -1,17 +1,12 @@
 // Package deploy installs the output of `holdfast cluster init` on hosts over ssh.
-// It adds what is missing and sets notifications, and never stops or restarts anything.
+// It adds what is missing and makes the changes that its options name. Only an upgrade restarts a member.
 // It runs on workstations too, so it must not import Linux-only packages.
 package deploy
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
-	"net"
-	"os"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -25,31 +20,36 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/apps"
-	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 )
 
 // Options describe a deployment.
 type Options struct {
 	Dir        string
-	Only       []string          // node names; all if empty
-	Targets    map[string]string // ssh destinations by node name; default the member's address
-	SSHUser    string            // for default destinations
-	SSHConfig  string
-	Binary     string          // a Linux build, for hosts without holdfast
-	Package    string          // a .deb to install in place of Binary
-	Postgres   int             // the major version; 0 follows the hosts or their distribution
-	PGDG       bool            // install PostgreSQL from the PostgreSQL project's apt repository
-	Extensions []string        // NAME of the packages postgresql-MAJOR-NAME; later runs remember them
-	Database   string          // the application's role and database
-	Locale     string          // of that database, if it is created
-	Notify     notify.Settings // if enabled, it replaces the section of every node.yaml
-	Upgrade    bool            // replace holdfast and PostgreSQL's minor release on the members
-	Reboot     bool            // with Upgrade, also reboot each
-	AcceptLoss bool            // with Upgrade, switch over although that empties unlogged tables or loses logical slots
-	Timeout    time.Duration   // for each wait of an upgrade
+	Only       []string         // node names; all if empty
+	SSH        clusterdir.Given // Dir remembers them
+	Binary     string           // a Linux build, for hosts without holdfast
+	Package    string           // a .deb to install in place of Binary
+	Postgres   int              // the major version; 0 follows the hosts or their distribution
+	PGDG       bool             // install PostgreSQL from the PostgreSQL project's apt repository
+	Extensions []string         // NAME of the packages postgresql-MAJOR-NAME; later runs remember them
+	Database   string           // the application's role and database
+	Locale     string           // of that database, if it is created
+	Notify     notify.Settings  // if enabled, it replaces the section of every node.yaml
+	Upgrade    bool             // replace holdfast and PostgreSQL's minor release on the members
+	Reboot     bool             // with Upgrade, also reboot each
+	AcceptLoss bool             // with Upgrade, switch over although that empties unlogged tables or loses logical slots; shorten the retention
+	Timeout    time.Duration    // for each wait of an upgrade
 	Progress   func(text string)
 
 	DatabaseGiven bool // create Database even beside other databases
+
+	Keep                     int // if not zero, they replace the retention on every member
+	KeepFor                  string
+	BucketKey, CopyBucketKey string // files that replace the archives' credentials on every member
+
+	Proxies, ForgetProxies []string // ssh destinations of the application's hosts; Dir remembers them
+	Containers             bool     // Proxies also serve Docker's containers
 }
 
 // ErrRefused is wrapped by the errors of safety checks.
@@ -62,7 +62,12 @@ var ErrSharedHost = errors.New("each needs its own host")
 type Deployment struct {
 	Options
 	Warnings []string
+	access   clusterdir.Access
 	nodes    []*node
+	leftOut  []string // members that are down, or not known here
+	proxies  []*proxyHost
+	issuer   *node // of the proxies' credentials
+	keys     []bucketKey
 	saved    savedExtensions
 
 	givenExtensions []string // those of this run's flags
@@ -74,20 +79,29 @@ type Deployment struct {
 
 type node struct {
 	config.Member
-	config *config.Node
-	yaml   []byte
-	edited bool // yaml has a new notify section
-	cert   []byte
-	id     cluster.Identity
-	dir    string // on this machine
-	files  []*file
-	ssh    remote.Host
-	found  host
-	update remote.Update // of its PostgreSQL package, in an upgrade
+	config   *config.Node
+	yaml     []byte
+	edited   bool // yaml differs from the file in dir
+	cert, ca []byte
+	id       cluster.Identity
+	dir      string // on this machine; empty for a member that only its host knows
+	files    []*file
+	ssh      remote.Host
+	found    host
+	update   remote.Update // of its PostgreSQL package, in an upgrade
+
+	copiedFrom string // the member whose archive and notify sections yaml has
+	isProxy    bool   // see proxyHost
 }
 
 func (n *node) configFile() string { return path.Join(n.config.Identity, "node.yaml") }
-func (n *node) unit() string       { return "holdfast-node@" + path.Base(n.config.Identity) + ".service" }
+
+func (n *node) unit() string {
+	if n.isProxy {
+		return "holdfast-proxy@" + n.config.Cluster + ".service"
+	}
+	return "holdfast-node@" + path.Base(n.config.Identity) + ".service"
+}
 
 func (d *Deployment) warn(format string, args ...any) {
 	d.Warnings = append(d.Warnings, fmt.Sprintf(format, args...))
@@ -110,22 +124,23 @@ func Load(o Options) (*Deployment, error) {
 	if err := (apps.NewDatabase{Name: o.Database, Locale: o.Locale}).Check(); err != nil {
 		return nil, fmt.Errorf("--locale: %w", err)
 	}
-	files, _ := fs.Glob(os.DirFS(o.Dir), "*/node.yaml")
-	var names []string
-	for _, file := range files {
-		if name := path.Dir(file); config.CheckMemberName(name) == nil {
-			names = append(names, name)
-		}
+	names, err := clusterdir.NodeNames(o.Dir)
+	if err != nil {
+		return nil, err
 	}
-	if len(names) == 0 {
-		return nil, fmt.Errorf("%s has no node directories: give the directory that `holdfast cluster init` wrote", o.Dir)
-	}
-	for _, name := range slices.Concat(o.Only, slices.Sorted(maps.Keys(o.Targets))) {
+	for _, name := range slices.Concat(o.Only, slices.Sorted(maps.Keys(o.SSH.Targets))) {
 		if !slices.Contains(names, name) {
 			return nil, fmt.Errorf("%s has no node %q; its nodes are %v", o.Dir, name, names)
 		}
 	}
-	d := &Deployment{Options: o}
+	remembered, err := clusterdir.LoadAccess(o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	d := &Deployment{Options: o, access: remembered.With(o.SSH)}
+	if err := d.loadKeys(); err != nil {
+		return nil, err
+	}
 	if err := d.loadExtensions(); err != nil {
 		return nil, err
 	}
@@ -145,7 +160,7 @@ func Load(o Options) (*Deployment, error) {
 	if len(d.nodes) < len(names) && !slices.Equal(d.Extensions, d.saved.Extensions) {
 		d.warn("the nodes outside --only do not get the new extensions; run the command again without it")
 	}
-	return d, nil
+	return d, d.loadProxies()
 }
 
 func (d *Deployment) loadNode(name string) (_ *node, err error) {
@@ -154,14 +169,7 @@ func (d *Deployment) loadNode(name string) (_ *node, err error) {
 	if n.yaml, err = config.ReadFile(file); err != nil {
 		return nil, err
 	}
-	if d.Notify.Enabled() {
-		was := n.yaml
-		if n.yaml, err = clustergen.WithNotify(file, was, d.Notify); err != nil {
-			return nil, err
-		}
-		n.edited = !bytes.Equal(was, n.yaml)
-	}
-	if n.config, err = config.ParseNode(file, n.yaml); err != nil {
+	if err := d.setYAML(n, n.yaml); err != nil {
 		return nil, err
 	}
 	n.Member, _ = n.config.Self()
@@ -175,24 +183,16 @@ func (d *Deployment) loadNode(name string) (_ *node, err error) {
 	if err != nil {
 		return nil, err
 	}
+	n.ca = identity.CAPEM
 	n.cert, n.id = identity.CertPEM, cluster.Identity{Name: cluster.NodeID(name), ID: identity.MemberID()}
 	if err := d.findFiles(n); err != nil {
 		return nil, err
 	}
-	n.ssh = d.hostAt(name, n.Address)
+	n.ssh = d.access.MemberHost(name, n.Address)
 	for _, other := range d.nodes {
 		if other.config.Cluster != n.config.Cluster {
 			return nil, fmt.Errorf("%s and %s belong to different clusters", other.dir, n.dir)
 		}
 	}
 	return n, remote.CheckTarget(n.ssh.Target)
-}
-
-// hostAt returns the ssh destination of a node whose agent has that address.
-func (d *Deployment) hostAt(name, address string) remote.Host {
-	target, _, _ := net.SplitHostPort(address)
-	if d.SSHUser != "" {
-		target = d.SSHUser + "@" + target
-	}
-	return remote.Host{Target: cmp.Or(d.Targets[name], target), Config: d.SSHConfig}
 }

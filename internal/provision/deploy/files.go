@@ -3,7 +3,6 @@ package deploy
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"io/fs"
 	"os"
@@ -23,6 +22,7 @@ type file struct {
 	searched []string // on this machine, in order
 	source   string   // the first of them that exists, or empty
 	data     []byte   // of source
+	given    bool     // source is from an option
 	hostSum  string   // empty if the host lacks it
 }
 
@@ -33,6 +33,7 @@ func (n *node) inIdentity(name string) (relative string, inside bool) {
 
 // findFiles looks on this machine for each file that node.yaml names.
 func (d *Deployment) findFiles(n *node) error {
+	n.files = nil
 	caKey, _ := os.Stat(filepath.Join(d.Dir, pki.CAKeyFile))
 	for _, f := range n.config.NamedFiles() {
 		n.files = append(n.files, &file{key: f.Key, path: f.Path, mode: f.Mode})
@@ -59,6 +60,7 @@ func (d *Deployment) findFiles(n *node) error {
 			break
 		}
 	}
+	d.useKeys(n)
 	return nil
 }
 
@@ -87,7 +89,7 @@ func (n *node) inspectFiles(ctx context.Context) error {
 // of a node that has never run.
 func (n *node) carries(f *file) bool {
 	if _, inside := n.inIdentity(f.path); !n.found.started() {
-		return f.source != "" && (f.hostSum == "" || inside)
+		return f.source != "" && (f.hostSum == "" || inside || f.given)
 	}
 	// An operator may have removed the keys of the restored archive on purpose.
 	return f.source != "" && f.hostSum == "" && !strings.HasPrefix(f.key, "from_archive.")
@@ -123,8 +125,16 @@ func (n *node) missingFiles() (list []string) {
 // warnOfKeptFiles names the host's files that differ from this machine's and stay.
 func (d *Deployment) warnOfKeptFiles(n *node) {
 	for _, f := range n.files {
-		if f.source != "" && f.hostSum != "" && f.hostSum != fmt.Sprintf("%x", sha256.Sum256(f.data)) && !n.carries(f) {
-			d.warn("%s: %s differs from %s on this machine and is kept; to change it, replace it on the host and run `holdfast config reload`", n.Name, f.path, f.source)
+		if f.source == "" || f.hostSum == "" || f.hostSum == sum(f.data) || f.given || n.carries(f) {
+			continue
 		}
+		advice := "replace it on the host and run `holdfast config reload`"
+		switch f.key {
+		case "archive.credentials_file":
+			advice = "add --bucket-key FILE"
+		case "archive.copy_to.credentials_file":
+			advice = "add --copy-bucket-key FILE"
+		}
+		d.warn("%s: %s differs from %s and is kept; to change it, %s", n.Name, f.path, f.source, advice)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 )
@@ -23,7 +24,8 @@ type host struct {
 	enabled, active      bool
 	ours, foreign        bool // the configuration directory has this node's key, or another
 	sameConfig           bool
-	oldConfig, newConfig []byte // node.yaml, if its notify section changes
+	config               *config.Node // its node.yaml, if it has run
+	oldConfig, newConfig []byte       // the text of that, if the options change it
 	hasState             bool
 	hasData              bool
 	hasBin               bool     // postgres.bin has a server, or one runs that is not Debian's

@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 )
@@ -33,17 +35,44 @@ func (d *Deployment) followCluster(ctx context.Context) error {
 	}
 	for _, h := range roster.Hosts {
 		known := slices.ContainsFunc(d.nodes, func(n *node) bool { return n.id == h.Identity })
-		if !known && len(d.Only) == 0 {
-			d.warn("the member %s was left out, because %s lacks its directory; copy it from where you ran `holdfast cluster join`", h.Name, d.Dir)
+		if known || len(d.Only) > 0 {
+			continue
+		}
+		if err := d.addFromHost(ctx, h); err != nil {
+			d.leftOut = append(d.leftOut, string(h.Name))
+			d.warn("the member %s was left out, because %s lacks its directory and its host cannot be read: %v", h.Name, d.Dir, err)
 		}
 	}
 	return d.skipDown(ctx, failures)
 }
 
+// addFromHost adds a member that joined after this copy of the directory was made.
+func (d *Deployment) addFromHost(ctx context.Context, h cluster.Host) error {
+	like := d.nodes[0]
+	n := &node{id: h.Identity, ca: like.ca, ssh: d.access.MemberHost(string(h.Name), h.Address)}
+	const script = `cat "$1/node.yaml"; echo ` + rosterMarker + `; cat "$1/node.crt"; echo ` + rosterMarker + `; cat "$1/ca.crt"`
+	out, err := n.ssh.Script(ctx, script, like.config.Identity)
+	if err != nil {
+		return err
+	}
+	text, certs, _ := strings.Cut(out, rosterMarker)
+	cert, ca, _ := strings.Cut(certs, rosterMarker)
+	n.yaml, n.cert = []byte(text), []byte(cert)
+	if n.config, err = config.ParseNode(n.ssh.Target+":"+like.configFile(), n.yaml); err != nil {
+		return err
+	}
+	n.Member, _ = n.config.Self()
+	if n.Name != string(h.Name) || !pki.SameCluster([]byte(ca), like.ca) {
+		return fmt.Errorf("%s has another node", n.ssh.Target)
+	}
+	d.nodes = append(d.nodes, n)
+	return nil
+}
+
 // movedTo returns the ssh destination of a member whose address has changed, or the zero value.
 func (d *Deployment) movedTo(n *node, roster cluster.Membership) remote.Host {
 	h, listed := roster.Host(n.id.Name)
-	if to := d.hostAt(n.Name, h.Address); listed && h.Identity == n.id && to.Target != n.ssh.Target {
+	if to := d.access.MemberHost(n.Name, h.Address); listed && h.Identity == n.id && to.Target != n.ssh.Target {
 		return to
 	}
 	return remote.Host{}
@@ -116,6 +145,7 @@ func (d *Deployment) skipDown(ctx context.Context, failures map[*node]error) err
 		case d.Upgrade:
 			errs = append(errs, fmt.Errorf("%w: %s is down, so it cannot be upgraded. %s", ErrRefused, n.Name, advice))
 		default:
+			d.leftOut = append(d.leftOut, n.Name)
 			d.warn("%s is down, and was left out. %s", n.Name, advice)
 		}
 	}

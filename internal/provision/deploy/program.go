@@ -17,6 +17,7 @@ import (
 const (
 	programPath     = "/usr/local/bin/holdfast"
 	unitPath        = "/etc/systemd/system/holdfast-node@.service"
+	proxyUnitPath   = "/etc/systemd/system/holdfast-proxy@.service"
 	needrestartPath = "/etc/needrestart/conf.d/holdfast.conf"
 	packagePath     = "/var/cache/holdfast/holdfast.deb" // while it is installed
 )
@@ -129,7 +130,11 @@ func (d *Deployment) programSteps(n *node) (steps []step) {
 			return n.ssh.Upload(ctx, d.Binary, programPath, 0o755)
 		}})
 	}
-	if !n.found.unit {
+	switch {
+	case n.found.unit:
+	case n.isProxy:
+		steps = append(steps, n.write(proxyUnitPath, packaging.ProxyUnit))
+	default:
 		steps = append(steps, n.write(unitPath, packaging.NodeUnit))
 	}
 	if n.found.Apt && !n.found.needrestart {
@@ -211,7 +216,7 @@ func (d *Deployment) installPackage(ctx context.Context, n *node) error {
 		return err
 	}
 	unitCopy := ""
-	if packaging.IsUneditedNodeUnit(n.found.program.unitSum) {
+	if packaging.IsUneditedNodeUnit(n.found.program.unitSum) && !n.isProxy {
 		unitCopy = unitPath
 	}
 	_, err = n.ssh.Script(ctx, leaveBinaryScript, n.unit(), programPath, unitCopy)

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 // status is part of `holdfast status --json`.
@@ -18,6 +19,7 @@ type status struct {
 	Known, Open      bool
 	Members          []member
 	Removed          []string
+	Proxies          []protocol.Proxy
 	FailoverReady    bool   `json:"failover_ready"`
 	FailoverReason   string `json:"failover_ready_reason"`
 	Archive          struct {

@@ -147,6 +147,9 @@ func (d *Deployment) upgrade(ctx context.Context) error {
 	}
 	for _, n := range d.nodes {
 		for _, unit := range n.found.program.oldUnits {
+			if slices.ContainsFunc(d.proxies, func(p *proxyHost) bool { return p.unit() == unit && p.found.BootID == n.found.BootID }) {
+				continue // deployProxies restarts it
+			}
 			d.warn("%s: %s still runs the former holdfast; restart it when its sessions may end", n.Name, unit)
 		}
 	}

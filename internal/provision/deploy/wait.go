@@ -14,12 +14,13 @@ import (
 
 // Result describes the running cluster.
 type Result struct {
-	Cluster      string `json:"cluster,omitempty"`
-	Primary      string `json:"primary,omitempty"`
-	DSN          string `json:"dsn,omitempty"`
-	PasswordFile string `json:"password_file,omitempty"` // in the format of ~/.pgpass
-	Archive      string `json:"archive,omitempty"`       // its URL, once it holds a backup
-	Notifies     bool   `json:"notifies,omitempty"`      // a member has somebody to tell of alarms
+	Cluster      string   `json:"cluster,omitempty"`
+	Primary      string   `json:"primary,omitempty"`
+	DSN          string   `json:"dsn,omitempty"`
+	PasswordFile string   `json:"password_file,omitempty"` // in the format of ~/.pgpass
+	Archive      string   `json:"archive,omitempty"`       // its URL, once it holds a backup
+	Notifies     bool     `json:"notifies,omitempty"`      // a member has somebody to tell of alarms
+	Proxies      []string `json:"proxies,omitempty"`       // the application's hosts
 }
 
 // failoverGrace is how long streaming standbys get to become synchronous.
@@ -77,6 +78,12 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 	}
 	if d.isSavedPassword(ctx, app.Login) {
 		r.PasswordFile = d.passwordFile(app.Login)
+	}
+	if err := d.deployProxies(ctx, s); err != nil {
+		return r, err
+	}
+	for _, p := range d.proxies {
+		r.Proxies = append(r.Proxies, p.Name)
 	}
 	if s.Archive.URL != "" {
 		s = d.awaitBackup(ctx, s)

@@ -67,3 +67,28 @@ func TestJoinKeepsNotify(t *testing.T) {
 		}
 	}
 }
+
+func TestWithRetention(t *testing.T) {
+	member := strings.Replace(witnessYAML, "node: w", "node: a", 1) + "postgres: {data: /d}\n"
+	for section, want := range map[string]string{
+		"archive:\n    url: s3://b/p # kept too\n":         "30d and at least 2 full backups",
+		"archive:\n  keep_for: forever\n  url: s3://b/p\n": "30d of backups",
+		"archive: {url: \"s3://b/p\", keep: 5}\n":          "30d and at least 5 full backups",
+	} {
+		before, err := config.ParseNode("node.yaml", []byte(section+member))
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := WithRetention("node.yaml", []byte(section+member), 0, "30d")
+		if err != nil {
+			t.Fatal(err)
+		}
+		after, err := config.ParseNode("node.yaml", text)
+		if err != nil || after.Archive.RetentionText() != want || strings.Count(string(text), "# kept") != strings.Count(section+member, "# kept") {
+			t.Fatalf("%v; want %s and the comments in:\n%s", err, want, text)
+		}
+		if shorter := after.Archive.KeepsLessThan(before.Archive); shorter != (before.Archive.KeepFor == "forever") {
+			t.Errorf("shorter: %v, for\n%s", shorter, section)
+		}
+	}
+}
