@@ -136,7 +136,7 @@ func TestCertRotate(t *testing.T) {
 	for killed := true; killed; {
 		out, killed = killAtNextStep(t, seen, random, args)
 	}
-	contains(t, out, "has a new CA", "has its new token", "proxy-spare.yaml", "has NOT ended", "holdfast role rotate app", "The bucket's key")
+	contains(t, out, "has a new CA", "has its new token", "proxy-spare.yaml", "has NOT ended", "holdfast role rotate app", "--bucket-key FILE")
 	contains(t, holdfast(t, 4, args...), "finished at")
 	if after := status(); after.Epoch != before.Epoch || len(seen) < 8 {
 		t.Errorf("after %d interruptions, the epoch went from %d to %d", len(seen), before.Epoch, after.Epoch)
@@ -162,7 +162,7 @@ func TestCertRotate(t *testing.T) {
 		timeout 20 holdfast proxy --config /root/stolen.yaml --listen 127.0.0.1:6500 2>&1 || true`, proxyFile), "this credential is revoked")
 
 	// The new directory does all that the old one did, and everything survives a restart.
-	if again := deploy(t, dir, "--ssh-config", network.Config); len(again.Changes)+len(again.Warnings) > 0 || again.Archive != first.Archive {
+	if again := deploy(t, dir); len(again.Changes)+len(again.Warnings) > 0 || again.Archive != first.Archive {
 		t.Errorf("deploying the new directory: %+v", again)
 	}
 	primary.Reboot(t)
@@ -175,7 +175,8 @@ func TestCertRotate(t *testing.T) {
 	deploy(t, dir, "--ssh-config", network.Config)
 
 	// A second rotation, with a member that joined.
-	contains(t, holdfast(t, 0, "cert", "rotate", dir+" 3", "--host", "a", "--proxy", "web", "--ssh-config", network.Config), "(a, b, c, w)")
+	contains(t, holdfast(t, 0, "cert", "rotate", dir+" 3", "--cluster", dir), "(a, b, c, w)", "has its new token")
+	contains(t, holdfast(t, 0, "status", "--cluster", dir+" 3"), "routing to")
 	awaitReady(t, primary)
 	for _, m := range status().Members {
 		if len(m.Alarms) > 0 {

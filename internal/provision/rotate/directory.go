@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
@@ -49,7 +50,72 @@ func (r *rotation) writeDirectory(ctx context.Context) (err error) {
 			return fmt.Errorf("write the directory of %s: %w", m.name(), err)
 		}
 	}
+	return r.remember()
+}
+
+// readOldDirectory takes the ssh options, a member and the proxies' hosts from it. It needs no key.
+func (r *rotation) readOldDirectory(ctx context.Context) error {
+	r.access = r.access.With(r.SSH)
+	if r.OldDir != "" {
+		old, err := clusterdir.Open(r.OldDir)
+		if err != nil {
+			return fmt.Errorf("%w: %w. If it is lost, use --host", ErrRefused, err)
+		}
+		old.Access = old.With(r.SSH)
+		r.access, r.Cluster = old.Access, old.Cluster
+		if r.Host == "" {
+			m, err := old.Choose(ctx)
+			if err != nil {
+				return err
+			}
+			r.first = m.SSH
+		}
+	}
+	if r.Host != "" {
+		r.first = r.access.Host(r.Host)
+	}
+	for _, p := range r.Proxies {
+		if p.File == "" { // deploy manages no other file
+			r.access.AddProxy(clusterdir.Proxy{Target: p.Target})
+		}
+	}
+	r.Proxies = slices.DeleteFunc(slices.Clone(r.Proxies), func(p ProxyHost) bool { return p.File == "" })
+	for _, p := range r.access.Proxies {
+		r.Proxies = append(r.Proxies, ProxyHost{Target: p.Target})
+	}
 	return nil
+}
+
+// remember gives the new directory what `cluster deploy` keeps there, except for passwords.
+func (r *rotation) remember() error {
+	access := r.access
+	if r.OldDir == "" {
+		return access.Save(r.Dir)
+	}
+	names := []string{"extensions.json"}
+	if name, err := filepath.Rel(absolute(r.OldDir), absolute(access.SSHConfig)); access.SSHConfig != "" && err == nil && filepath.IsLocal(name) {
+		names, access.SSHConfig = append(names, name), filepath.Join(r.Dir, name)
+	}
+	for _, name := range names {
+		text, err := os.ReadFile(filepath.Join(r.OldDir, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(r.Dir, name)), 0o700); err != nil {
+			return err
+		}
+		if err := atomicfile.Write(filepath.Join(r.Dir, name), text, 0o600); err != nil {
+			return err
+		}
+	}
+	return access.Save(r.Dir)
+}
+
+func absolute(name string) string {
+	name, _ = filepath.Abs(name) // it fails only without a working directory
+	return name
 }
 
 // createCA makes the directory appear in one step.

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -93,23 +92,25 @@ func inspect(ctx context.Context, ssh remote.Host, name string) (*member, error)
 
 // findMembers asks one member for the others. Every member must take part, or it would be locked out.
 func (r *rotation) findMembers(ctx context.Context) error {
-	first, err := inspect(ctx, r.host(r.Host), r.Cluster)
+	first, err := inspect(ctx, r.first, r.Cluster)
 	if err != nil {
 		return err
 	}
 	r.Cluster = first.config.Cluster
 	hosts := first.reply.Members.Hosts
-	for _, name := range slices.Sorted(maps.Keys(r.Targets)) {
+	for _, name := range slices.Sorted(maps.Keys(r.SSH.Targets)) {
 		if _, listed := first.reply.Members.Host(cluster.NodeID(name)); !listed {
 			return fmt.Errorf("%w: cluster %s has no member %q", ErrRefused, r.Cluster, name)
 		}
 	}
+	if self, _ := first.reply.Members.Host(first.reply.Member.Name); r.access.MemberHost(first.name(), self.Address).Target != first.ssh.Target {
+		r.access.Targets[first.name()] = first.ssh.Target
+	}
 	r.members = make([]*member, len(hosts))
 	err = remote.Each(hosts, func(i int, h cluster.Host) (err error) {
-		address, _, _ := net.SplitHostPort(h.Address)
 		m := first
 		if h.Identity != first.reply.Member {
-			m, err = inspect(ctx, r.host(cmp.Or(r.Targets[string(h.Name)], address)), r.Cluster)
+			m, err = inspect(ctx, r.access.MemberHost(string(h.Name), h.Address), r.Cluster)
 		}
 		switch {
 		case errors.Is(err, ErrRefused):
@@ -132,13 +133,6 @@ func (r *rotation) findMembers(ctx context.Context) error {
 		return fmt.Errorf("%w: %s", ErrRefused, strings.Join(r.before.Waiting, "; "))
 	}
 	return nil
-}
-
-func (r *rotation) host(target string) remote.Host {
-	if r.SSHUser != "" && !strings.Contains(target, "@") && !strings.Contains(target, "://") {
-		target = r.SSHUser + "@" + target
-	}
-	return remote.Host{Target: target, Config: r.SSHConfig}
 }
 
 func (r *rotation) status(ctx context.Context) (s api.Status, err error) {

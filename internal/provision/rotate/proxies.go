@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
@@ -45,9 +46,9 @@ type proxyFile struct {
 func (r *rotation) readProxyFiles(ctx context.Context) error {
 	r.proxies = make([]*proxyFile, len(r.Proxies))
 	return remote.Each(r.Proxies, func(i int, h ProxyHost) error {
-		p := &proxyFile{ssh: r.host(h.Target), path: cmp.Or(h.File, "/etc/holdfast/"+r.Cluster+"/proxy.yaml")}
+		p := &proxyFile{ssh: r.access.Host(h.Target), path: cmp.Or(h.File, "/etc/holdfast/"+r.Cluster+"/proxy.yaml")}
 		if err := p.read(ctx); err != nil {
-			return fmt.Errorf("read the proxy's file: %w", err)
+			return fmt.Errorf("read the proxy's file: %w\nIf that host is gone, remove it from %s in the old directory", err, clusterdir.AccessFile)
 		}
 		known := r.members[0].reply.Tokens
 		at := slices.IndexFunc(known, func(c cluster.ProxyCredential) bool { return c.TokenHash == protocol.HashToken(p.config.Token) })

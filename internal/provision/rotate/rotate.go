@@ -13,17 +13,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 )
 
 // Options describe a rotation.
 type Options struct {
-	Dir       string            // the new cluster directory
-	Host      string            // the ssh destination of any member
-	Cluster   string            // needed if that host has several
-	Targets   map[string]string // ssh destinations by node name; default the member's address
-	SSHUser   string            // for default destinations
-	SSHConfig string
-	Proxies   []ProxyHost
+	Dir     string // the new cluster directory
+	Host    string // the ssh destination of any member
+	Cluster string // needed if that host has several
+	OldDir  string // the former cluster directory, if it is at hand; it stands in for the other options
+	SSH     clusterdir.Given
+	Proxies []ProxyHost
 	// DropProxies goes on although a running proxy lacks its new credential. That proxy exits.
 	DropProxies bool
 	Timeout     time.Duration // for each wait
@@ -49,6 +49,8 @@ type Result struct {
 
 type rotation struct {
 	Options
+	access  clusterdir.Access
+	first   remote.Host // of any member
 	members []*member
 	ca      *pki.Authority
 	record  record
@@ -62,7 +64,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	r := &rotation{Options: o}
 	for _, step := range []func(context.Context) error{
 		// These change nothing on a host.
-		r.findMembers, r.readProxyFiles, r.writeDirectory,
+		r.readOldDirectory, r.findMembers, r.readProxyFiles, r.writeDirectory,
 		// These add the new credentials, and end nothing.
 		r.trustNewCA, r.addTokens, r.installProxyCredentials, r.awaitProxies, r.switchCertificates,
 		// These end the old ones.
