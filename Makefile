@@ -103,7 +103,7 @@ deps-long: deps-test .tools/garage/bin/garage .tools/nfpm-$(NFPM_VERSION)
 	@scripts/deps long
 	@scripts/deps drivers
 	@scripts/deps ceph
-	@[ "$$(id -u)" != 0 ] || scripts/debian-host
+	@[ "$$(id -u)" != 0 ] || { scripts/debian-host && scripts/debian-docker; }
 	@[ "$$(id -u)" != 0 ] || scripts/peers
 
 deps-vm:

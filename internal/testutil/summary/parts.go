@@ -149,6 +149,7 @@ var parts = map[string]part{
 	"systemd": {parallel: 1, guards: []guard{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
 		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
+		{"operating from a workstation", in("e2e/servers", "OperateFromAWorkstation")},
 		{"a new CA under load", in("e2e/servers", "CertRotate")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
 		{"a staging branch", in("e2e/servers", "StagingSurvivesAReboot")},
