@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -142,6 +143,25 @@ func (r *rotation) status(ctx context.Context) (s api.Status, err error) {
 		return s, nil
 	}
 	return s, fmt.Errorf("read the status on %s: %w", m.name(), cmp.Or(err, errors.New("unexpected output")))
+}
+
+func (r *rotation) rolesWithPasswords(ctx context.Context) ([]string, error) {
+	m := r.members[0]
+	var roles []apps.Role
+	out, err := m.ssh.Run(ctx, "holdfast", "role", "list", "--json", "--config", m.path)
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &roles)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list the roles on %s: %w", m.name(), err)
+	}
+	names := []string{}
+	for _, role := range roles {
+		if role.HasPassword {
+			names = append(names, role.Name)
+		}
+	}
+	return names, nil
 }
 
 // await polls the status until pending returns "".

@@ -159,7 +159,10 @@ func (r *rotation) finish(ctx context.Context) (Result, error) {
 			out.Proxies = append(out.Proxies, p.Label())
 		}
 	}
-	out.Roles = []string{"app"} // TODO
+	out.Roles, err = r.rolesWithPasswords(ctx)
+	if err != nil {
+		return Result{}, err
+	}
 	r.record.Done = time.Now().UTC()
 	return out, r.saveRecord()
 }
