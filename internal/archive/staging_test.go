@@ -35,6 +35,9 @@ func TestStagingBranch(t *testing.T) {
 		p.shipped()
 	}
 	inProduction(production)
+	inProduction(`SET ROLE "my app"; CREATE TABLE audit (old text);
+		CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO audit VALUES (OLD.email); RETURN NULL; END';
+		CREATE TRIGGER audit AFTER UPDATE ON users FOR EACH ROW EXECUTE FUNCTION audit()`)
 	inProduction(`CREATE SUBSCRIPTION feed CONNECTION 'host=/none password=real' PUBLICATION p WITH (connect = false)`)
 	p.backup(p)
 
@@ -72,6 +75,9 @@ func TestStagingBranch(t *testing.T) {
 	const visible = `SELECT concat_ws(' ', (SELECT count(*) || min(email) FROM users), (TABLE a_outer), (SELECT count(*) FROM pg_stats WHERE most_common_vals::text LIKE '%real%' AND schemaname = 'public'),
 		(SELECT count(*) FROM pg_user_mappings), (SELECT count(subname) FROM pg_subscription), (SELECT count(*) FROM pg_database WHERE datname = 'billing'))`
 	equal(t, "what staging shows", query("my app", password, "it's", visible), "100fake fake 0 0 0 0")
+	equal(t, "old values that a trigger has copied", query("my app", password, "it's", "SELECT count(*) FROM audit"), "0")
+	query("my app", password, "it's", "UPDATE users SET email = email RETURNING 1")
+	equal(t, "rows from the trigger afterwards", query("my app", password, "it's", "SELECT count(*) FROM audit"), "100")
 	for _, login := range [][3]string{{"my app", "real", "it's"}, {"reports", "real", "it's"}, {"reports", password, "it's"}, {"my app", password, "postgres"}, {"my app", password, "template1"}} {
 		equal(t, fmt.Sprint("login ", login[0], " to ", login[2]), query(login[0], login[1], login[2], "SELECT 1"), "refused")
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/extension"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
@@ -153,12 +154,40 @@ func (s *scrubber) dropOtherDatabases(ctx context.Context) error {
 
 func (s *scrubber) runScripts(ctx context.Context) error {
 	for _, name := range slices.Sorted(maps.Keys(s.scripts)) {
-		if err := s.runScript(ctx, name); err != nil {
-			return fmt.Errorf("%w in the database %s: %w", ErrScrub, name, err)
+		var lacking []extension.Lack
+		err := s.in(ctx, name, func(conn *pgx.Conn) (err error) {
+			_, lacking, err = extension.Check(ctx, conn)
+			return err
+		})
+		if err == nil {
+			err = s.scrub(ctx, name)
 		}
-		if err := s.in(ctx, name, func(conn *pgx.Conn) error { return s.forgetOldValues(ctx, conn) }); err != nil {
-			return fmt.Errorf("renew the statistics and materialized views of %s: %w", name, err)
+		for _, lack := range lacking { // a database may have one without using it
+			advice := fmt.Sprintf("this host lacks the %s: install its package", lack)
+			s.warnings = append(s.warnings, advice)
+			if err != nil {
+				err = fmt.Errorf("%w\n%s", err, advice)
+			}
 		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *scrubber) scrub(ctx context.Context, database string) error {
+	if err := s.in(ctx, database, func(conn *pgx.Conn) error { return guardInserts(ctx, conn) }); err != nil {
+		return fmt.Errorf("keep the triggers of %s from copying old values: %w", database, err)
+	}
+	if err := s.runScript(ctx, database); err != nil {
+		return fmt.Errorf("%w in the database %s: %w", ErrScrub, database, err)
+	}
+	if err := s.in(ctx, database, func(conn *pgx.Conn) error { return s.unguardInserts(ctx, conn) }); err != nil {
+		return fmt.Errorf("let the triggers of %s add rows again: %w", database, err)
+	}
+	if err := s.in(ctx, database, func(conn *pgx.Conn) error { return s.forgetOldValues(ctx, conn) }); err != nil {
+		return fmt.Errorf("renew the statistics and materialized views of %s: %w", database, err)
 	}
 	return nil
 }
