@@ -50,6 +50,9 @@ func newRoleCreateCmd(env command.Env) *cobra.Command {
 				if !a.Changed {
 					return "The role " + a.Role + " exists already, and keeps its password. `holdfast role rotate` gives it a new one."
 				}
+				if !a.PasswordSet {
+					return "The role " + a.Role + " can now read " + a.Database + ", and keeps its password."
+				}
 				return "Created the role " + a.Role + "."
 			})
 		},

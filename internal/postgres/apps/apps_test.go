@@ -159,6 +159,7 @@ func (f *fixture) checkDatabases() {
 	}
 	f.create("blog")
 	f.as("blog", "postgres", "CREATE DATABASE test_blog")
+	f.as("blog", "postgres", "GRANT ALL ON DATABASE test_blog TO blog") // before the agent has seen it
 	f.as(admin, "postgres", "CREATE ROLE manual LOGIN PASSWORD 'x' CONNECTION LIMIT 7")
 	f.as(admin, "postgres", "CREATE DATABASE manual OWNER manual")
 	closeDatabases := func() {
@@ -171,6 +172,9 @@ func (f *fixture) checkDatabases() {
 		if f.locale == "" {
 			f.want(owner, database, sortSQL, "adam Äke Bob Zoe")
 		}
+	}
+	for _, database := range []string{odd, "blog", "test_blog"} { // an owner could not restore it
+		f.want(admin, database, "SELECT obj_description(oid, 'pg_extension') IS NULL FROM pg_extension WHERE extname = 'pgrowlocks'", "t")
 	}
 	f.denied("blog", "blog", "CREATE EXTENSION pageinspect", "permission denied")
 
@@ -230,7 +234,9 @@ func (f *fixture) checkReader() {
 			f.t.Errorf("the reader: %+v", r)
 		}
 	}
+	f.as(odd, odd, "ALTER ROLE CURRENT_USER SET statement_timeout = '77s'")
 	f.must(f.CreateRole(ctx, apps.NewRole{Name: "worker", Database: odd, Verifier: f.verifier()}))
+	f.want("worker", odd, "SHOW statement_timeout", "77s")
 	f.as("worker", odd, "CREATE SCHEMA later; CREATE TABLE later.t (n serial); INSERT INTO later.t DEFAULT VALUES; CREATE TABLE u ()")
 	f.want(reader.Name, odd, "SELECT count(*) FROM (TABLE t UNION ALL TABLE later.t) x", "2")
 	for _, write := range []string{"DELETE FROM t", "CREATE TABLE public.x ()", "SELECT nextval('later.t_n_seq')"} {
@@ -238,6 +244,12 @@ func (f *fixture) checkReader() {
 	}
 	f.denied(reader.Name, "blog", "SELECT", "permission denied")
 	f.denied(reader.Name, "test_blog", "TABLE t", "permission denied")
+	f.as("blog", "blog", "CREATE FUNCTION public.wipe() RETURNS void SECURITY DEFINER LANGUAGE sql AS 'DELETE FROM t'")
+	reader.Database = "blog"
+	if r := f.must(f.CreateRole(ctx, reader)); !r.Changed || r.PasswordSet || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "wipe()") {
+		f.t.Errorf("the reader of a second database: %+v", r)
+	}
+	f.want(reader.Name, "blog", "CREATE TEMP TABLE kept AS TABLE t; TABLE kept", "1")
 	f.refused(f.CreateRole(ctx, apps.NewRole{Name: "worker", Database: odd, ReadOnly: true}))
 	f.refused(f.CreateRole(ctx, apps.NewRole{Name: "worker", Database: "blog"}))
 	f.refused(f.CreateRole(ctx, apps.NewRole{Name: "x", Database: "absent"}))

@@ -24,11 +24,12 @@ func (d NewDatabase) Check() error {
 }
 
 // CloseSQL returns the statements that make private the databases that applications have created,
-// because Postgres copies no privileges from a template. Any GRANT or REVOKE on a database fills
-// its datacl, so each is closed at most once and a DBA's choice stays.
-const CloseSQL = `SELECT fix FROM pg_database d, LATERAL (VALUES (1, format('REVOKE CONNECT ON DATABASE %I FROM PUBLIC', datname)),
+// because Postgres copies no privileges from a template. PUBLIC starts with CONNECT and TEMPORARY,
+// and loses both. So a later GRANT CONNECT or GRANT ALL is recognized as a DBA's choice, and stays.
+const CloseSQL = `SELECT fix FROM pg_database d, LATERAL (VALUES (1, format('REVOKE ALL ON DATABASE %I FROM PUBLIC', datname)),
 		(2, format('SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datid = %s AND NOT has_database_privilege(usesysid, datid, ''CONNECT'')', d.oid))) x (step, fix)
-	WHERE datacl IS NULL AND datconnlimit <> -2 AND datname <> 'postgres' AND datdba IN (
+	WHERE (datacl IS NULL OR ARRAY(SELECT privilege_type FROM aclexplode(datacl) WHERE grantee = 0 ORDER BY 1) = '{CONNECT,TEMPORARY}')
+		AND datconnlimit <> -2 AND datname <> 'postgres' AND datdba IN (
 		SELECT setrole FROM pg_db_role_setting WHERE setdatabase = 0 AND '` + kindSetting + `=` + kindOwner + `' = ANY (setconfig)) ORDER BY d.oid, step`
 
 // CreateDatabase creates a private database, and its owner if that is missing.
@@ -83,7 +84,7 @@ func (s Server) keepDatabase(ctx context.Context, c Catalog, existing Database, 
 	}
 	result := c.Access(existing.Owner, d.Name)
 	if !existing.Private {
-		result.Warnings = append(result.Warnings, "every role may connect to this database; to end that, run REVOKE CONNECT ON DATABASE "+ident(d.Name)+" FROM PUBLIC")
+		result.Warnings = append(result.Warnings, "every role may connect to this database; to end that, run REVOKE ALL ON DATABASE "+ident(d.Name)+" FROM PUBLIC")
 	}
 	return result, s.awaitStandbys(ctx)
 }
@@ -111,7 +112,7 @@ func (s Server) stageDatabase(ctx context.Context, c Catalog, d NewDatabase) (na
 			return "", fmt.Errorf("create the database: %w", err)
 		}
 	}
-	statements := []string{"REVOKE CONNECT ON DATABASE " + ident(name) + " FROM PUBLIC", "ALTER DATABASE " + ident(name) + " CONNECTION LIMIT -1"}
+	statements := []string{"REVOKE ALL ON DATABASE " + ident(name) + " FROM PUBLIC", "ALTER DATABASE " + ident(name) + " CONNECTION LIMIT -1"}
 	if err := s.transact(ctx, name, append(statements, createExtensions(extensions...)...)...); err != nil {
 		return "", s.discard(ctx, name, fmt.Errorf("create the extensions of template1 in the new database: %w", err))
 	}

@@ -28,6 +28,12 @@ func (s Server) templateExtensions(ctx context.Context) ([]extension, error) {
 	return found, nil
 }
 
+// uncommentSQL covers this transaction's extensions. A dump would have their comments, which only a superuser may restore.
+const uncommentSQL = `DO $$DECLARE x name; BEGIN
+	FOR x IN SELECT extname FROM pg_catalog.pg_extension WHERE pg_catalog.age(xmin) <= 0 LOOP
+		EXECUTE pg_catalog.format('COMMENT ON EXTENSION %I IS NULL', x);
+	END LOOP; END$$`
+
 // createExtensions returns statements for a transaction. Without a schema, an extension goes to its own or to public.
 func createExtensions(all ...extension) []string {
 	statements := []string{"SET LOCAL search_path = public", "SET LOCAL session_replication_role = origin"} // their scripts may rely on triggers
@@ -41,7 +47,10 @@ func createExtensions(all ...extension) []string {
 		}
 		statements = append(statements, create+" CASCADE")
 	}
-	return statements
+	if len(all) == 0 {
+		return statements
+	}
+	return append(statements, uncommentSQL)
 }
 
 // AddExtensions creates extensions in template1, so that applications need no right to create them.

@@ -49,6 +49,9 @@ func (s Server) CreateRole(ctx context.Context, n NewRole, also ...string) (Resu
 	if err != nil {
 		return Result{}, err
 	}
+	if exists && n.ReadOnly && r.Kind == kindReadOnly && !slices.Contains(r.Databases, d.Name) {
+		return s.extendReader(ctx, c, n.Name, d)
+	}
 	if exists {
 		return s.keepRole(ctx, c, r, n)
 	}
@@ -73,6 +76,20 @@ func (s Server) CreateRole(ctx context.Context, n NewRole, also ...string) (Resu
 	return result, nil
 }
 
+// extendReader lets a read-only role read a further database, or one that was created again.
+func (s Server) extendReader(ctx context.Context, c Catalog, role string, d Database) (Result, error) {
+	grants, warnings, err := s.grantReading(ctx, role, d)
+	if err != nil {
+		return Result{}, err
+	}
+	if err := s.transact(ctx, d.Name, grants...); err != nil {
+		return Result{}, fmt.Errorf("grant the privileges: %w", err)
+	}
+	result := c.Access(role, d.Name)
+	result.Changed, result.Warnings = true, warnings
+	return result, nil
+}
+
 // keepRole answers a repeated request. It refuses one that asks for other rights.
 func (s Server) keepRole(ctx context.Context, c Catalog, r Role, n NewRole) (Result, error) {
 	otherDatabase := n.Database != "" && !slices.Contains(r.Databases, n.Database)
@@ -92,7 +109,13 @@ func (s Server) createMember(ctx context.Context, n NewRole, d Database) ([]stri
 		return nil, refuse("the database %s belongs to a superuser, whose rights the role would get: give it another owner, or add --read-only", d.Name)
 	}
 	create, err := createLogin(n.Name, n.Verifier)
-	return []string{create, "GRANT " + ident(d.Owner) + " TO " + ident(n.Name), "ALTER ROLE " + ident(n.Name) + " SET role = " + literal(d.Owner)}, err
+	return []string{create, "GRANT " + ident(d.Owner) + " TO " + ident(n.Name), copySettings(d.Owner, n.Name),
+		"ALTER ROLE " + ident(n.Name) + " RESET " + kindSetting, "ALTER ROLE " + ident(n.Name) + " SET role = " + literal(d.Owner)}, err
+}
+
+// copySettings returns a statement for a role that has none. Copying the rows keeps lists such as search_path as they are quoted.
+func copySettings(from, to string) string {
+	return "INSERT INTO pg_db_role_setting SELECT setdatabase, " + roleOID(to) + ", setconfig FROM pg_db_role_setting WHERE setrole = " + roleOID(from)
 }
 
 // readerSQL returns the grants for the role in x.reader. Default privileges are those of one creator,
@@ -112,22 +135,38 @@ func (s Server) createReader(ctx context.Context, n NewRole, d Database) (statem
 	if err != nil {
 		return nil, nil, err
 	}
-	grants, err := column(ctx, s, d.Name, "WITH x (reader) AS (SELECT "+literal(n.Name)+") "+readerSQL)
+	grants, warnings, err := s.grantReading(ctx, n.Name, d)
+	return append([]string{create, setKind(n.Name, kindReadOnly)}, grants...), warnings, err
+}
+
+// definersSQL lists the functions through which every role can act as their owner.
+const definersSQL = `SELECT p.oid::regprocedure::text FROM pg_proc p WHERE prosecdef AND prorettype <> 'trigger'::regtype AND provolatile = 'v'
+	AND has_function_privilege('public', p.oid, 'EXECUTE') AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e')) ORDER BY 1`
+
+func (s Server) grantReading(ctx context.Context, role string, d Database) (statements, warnings []string, err error) {
+	definers, err := column(ctx, s, d.Name, definersSQL)
+	if err != nil {
+		return nil, nil, fmt.Errorf("list the functions: %w", err)
+	}
+	for _, function := range definers {
+		warnings = append(warnings, "every role may write through "+function+", which is SECURITY DEFINER; to end that, run REVOKE EXECUTE ON ROUTINE "+function+" FROM PUBLIC")
+	}
+	grants, err := column(ctx, s, d.Name, "WITH x (reader) AS (SELECT "+literal(role)+") "+readerSQL)
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the schemas: %w", err)
 	}
-	statements = append([]string{create, setKind(n.Name, kindReadOnly), "GRANT CONNECT ON DATABASE " + ident(d.Name) + " TO " + ident(n.Name)}, grants...)
+	statements = append(grants, "GRANT CONNECT, TEMPORARY ON DATABASE "+ident(d.Name)+" TO "+ident(role))
 
 	// Before PostgreSQL 15, every role may create tables in the schema public.
 	writable, err := column(ctx, s, d.Name, "SELECT nspname FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oid, 'CREATE')")
 	if err != nil || len(writable) == 0 {
-		return statements, nil, err
+		return statements, warnings, err
 	}
 	others, err := column(ctx, s, d.Name, "SELECT grantee FROM pg_database, aclexplode(datacl) WHERE datname = current_database() AND grantee <> datdba AND privilege_type = 'CONNECT'")
 	if !d.Private || len(others) > 0 { // they may rely on it
-		return statements, []string{"every role may create tables in the schema public; to end that, run REVOKE CREATE ON SCHEMA public FROM PUBLIC, and grant it to those that need it"}, err
+		return statements, append(warnings, "every role may create tables in the schema public; to end that, run REVOKE CREATE ON SCHEMA public FROM PUBLIC, and grant it to those that need it"), err
 	}
-	return append(statements, "GRANT ALL ON SCHEMA public TO "+ident(d.Owner), "REVOKE CREATE ON SCHEMA public FROM PUBLIC"), nil, err
+	return append(statements, "GRANT ALL ON SCHEMA public TO "+ident(d.Owner), "REVOKE CREATE ON SCHEMA public FROM PUBLIC"), warnings, err
 }
 
 // DropRole ends the sessions of a role and drops it, with its privileges and its second login.

@@ -65,9 +65,8 @@ func (s Server) Rotate(ctx context.Context, role, verifier string) (Result, erro
 		return Result{}, fmt.Errorf("read the role's attributes: %w", err)
 	}
 	statements = append(statements, "ALTER ROLE "+ident(next)+" LOGIN "+strings.Join(attributes, "")+" PASSWORD "+literal(verifier), markSecond(second, mark))
-	if next == second { // copying the rows keeps lists such as search_path as they are quoted
-		statements = append(statements, "DELETE FROM pg_db_role_setting WHERE setrole = "+roleOID(second),
-			"INSERT INTO pg_db_role_setting SELECT setdatabase, "+roleOID(second)+", setconfig FROM pg_db_role_setting WHERE setrole = "+roleOID(role))
+	if next == second {
+		statements = append(statements, "DELETE FROM pg_db_role_setting WHERE setrole = "+roleOID(second), copySettings(role, second))
 	}
 	if next == second && r.ActsAs == "" {
 		statements = append(statements, "ALTER ROLE "+ident(second)+" SET role = "+literal(role))

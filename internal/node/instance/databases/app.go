@@ -72,7 +72,7 @@ func (db *Databases) EnsureApp(ctx context.Context, app App) error {
 		case !hasRole && isNew && len(app.InitSQL) > 0:
 			_, err = server.CreateRole(ctx, role, app.recordProgress(0))
 		case !hasRole && hasDatabase: // app.user has changed
-			_, err = server.CreateRole(ctx, role, "GRANT CONNECT ON DATABASE "+pgx.Identifier{app.Database}.Sanitize()+" TO "+pgx.Identifier{app.User}.Sanitize())
+			_, err = server.CreateRole(ctx, role, "GRANT CONNECT, TEMPORARY ON DATABASE "+pgx.Identifier{app.Database}.Sanitize()+" TO "+pgx.Identifier{app.User}.Sanitize())
 		case !hasRole:
 			_, err = server.CreateRole(ctx, role)
 		case verifier != stored:
