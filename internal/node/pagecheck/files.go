@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,10 +12,10 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"unsafe"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/uncached"
 )
 
 // chunkBlocks is the number of blocks that are read at once. It divides segmentBlocks.
@@ -128,10 +127,7 @@ func (c chunk) page(i int) api.Page {
 
 // buffers are aligned for direct I/O.
 var buffers = sync.Pool{New: func() any {
-	const align = 4096
-	b := make([]byte, chunkBlocks*pageSize+align)
-	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (align - 1)
-	return (*[chunkBlocks * pageSize]byte)(b[skip:])
+	return (*[chunkBlocks * pageSize]byte)(uncached.Buffer(chunkBlocks * pageSize))
 }}
 
 // read summarizes the chunk that starts at first, a multiple of chunkBlocks. It must run within d.as.
@@ -171,7 +167,7 @@ func (d dataDir) withSeveralFiles(dir string) (map[api.Fork]bool, error) {
 func (d dataDir) readFile(f api.Fork, first uint32, checksums, withData bool) (c chunk, err error) {
 	buf := buffers.Get().(*[chunkBlocks * pageSize]byte)
 	defer buffers.Put(buf)
-	file, err := openUncached(d.file(f, first))
+	file, err := uncached.Open(d.file(f, first))
 	if errors.Is(err, fs.ErrNotExist) {
 		c.NoFile = first == 0
 		return c, nil
@@ -234,8 +230,8 @@ func readBlocks(file *os.File, buf []byte, offset int64) (n int, failed [chunkBl
 		blocks := (info.Size() - offset + pageSize - 1) / pageSize
 		buf = buf[:min(int64(len(buf)), blocks*pageSize)]
 	}
-	n, err = file.ReadAt(buf, offset)
-	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, syscall.EINVAL) && n%pageSize != 0 { // direct I/O refuses to go on after a partial block
+	n, err = uncached.ReadAt(file, buf, offset)
+	if err == nil {
 		return n, failed
 	}
 	for n = 0; n < len(buf) && info != nil && offset+int64(n+pageSize) <= info.Size(); n += pageSize {

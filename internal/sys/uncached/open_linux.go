@@ -1,4 +1,4 @@
-package pagecheck
+package uncached
 
 import (
 	"errors"
@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openUncached opens a file for direct I/O, which reads the disk and evicts nothing from the
+// Open opens a file for direct I/O, which reads the disk and evicts nothing from the
 // page cache. A file system without it keeps its data in memory or has a cache of its own.
-func openUncached(path string) (*os.File, error) {
+func Open(path string) (*os.File, error) {
 	for {
 		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECT|unix.O_CLOEXEC, 0) // os.OpenFile adds five calls to try polling
 		switch {
