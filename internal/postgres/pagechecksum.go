@@ -15,25 +15,28 @@ var checksumSeeds = [32]uint32{
 }
 
 // PageChecksum is pg_checksum_page: 32 interleaved FNV-1a hashes, mixed with the block number.
+// It computes eight of them at a time, so that they stay in registers.
 func PageChecksum(b []byte, block uint32) uint16 {
-	const row = 4 * len(checksumSeeds)
-	sums := checksumSeeds
-	mix := func(words *[row]byte) {
-		for i := range sums {
-			x := sums[i] ^ binary.NativeEndian.Uint32(words[4*i:])
-			sums[i] = x*16777619 ^ x>>17
+	const row, lanes = 4 * len(checksumSeeds), 8
+	order := binary.NativeEndian
+	for lane := 0; lane < len(checksumSeeds); lane += lanes {
+		seeds := checksumSeeds[lane:][:lanes]
+		s0, s1, s2, s3, s4, s5, s6, s7 := seeds[0], seeds[1], seeds[2], seeds[3], seeds[4], seeds[5], seeds[6], seeds[7]
+		if lane == 0 {
+			s2 ^= order.Uint32([]byte{b[8], b[9], 0, 0}) // cancels the stored checksum
 		}
-	}
-	first := [row]byte(b)
-	first[8], first[9] = 0, 0 // the stored checksum
-	mix(&first)
-	for at := row; at < len(b); at += row {
-		mix((*[row]byte)(b[at:]))
-	}
-	mix(&[row]byte{})
-	mix(&[row]byte{})
-	for _, s := range sums {
-		block ^= s
+		for at := 4 * lane; at < len(b); at += row {
+			w := (*[4 * lanes]byte)(b[at:])
+			s0, s1 = mix(s0^order.Uint32(w[0:])), mix(s1^order.Uint32(w[4:]))
+			s2, s3 = mix(s2^order.Uint32(w[8:])), mix(s3^order.Uint32(w[12:]))
+			s4, s5 = mix(s4^order.Uint32(w[16:])), mix(s5^order.Uint32(w[20:]))
+			s6, s7 = mix(s6^order.Uint32(w[24:])), mix(s7^order.Uint32(w[28:]))
+		}
+		for _, s := range [lanes]uint32{s0, s1, s2, s3, s4, s5, s6, s7} {
+			block ^= mix(mix(s)) // two rounds of zeros
+		}
 	}
 	return uint16(block%65535 + 1)
 }
+
+func mix(x uint32) uint32 { return x*16777619 ^ x>>17 }

@@ -40,6 +40,13 @@ func (r Record) Manager() byte { return r.raw[managerOffset] }
 // Kind is the record's type within its resource manager.
 func (r Record) Kind() byte { return r.raw[infoOffset] & 0xF0 }
 
+// ChangesFiles reports whether the record declares that its replay changes relation files other
+// than through block references (XLR_SPECIAL_REL_UPDATE).
+func (r Record) ChangesFiles() bool { return r.raw[infoOffset]&0x01 != 0 }
+
+// BodyLength is the length of the whole body.
+func (r Record) BodyLength() int { return int(order.Uint32(r.raw)) - headerSize }
+
 // Body returns the bytes after the header. Of a larger record, it has about the first megabyte.
 func (r Record) Body() []byte { return r.raw[headerSize:] }
 

@@ -16,3 +16,15 @@ func (r Record) Limits() (l wal.Limits, ok bool) {
 	}
 	return l, true
 }
+
+// setsMinimalWAL reports whether a primary has started with wal_level = minimal, which leaves some
+// changes out of the WAL.
+func (r Record) setsMinimalWAL() bool {
+	l, ok := r.Limits()
+	if !ok {
+		return false
+	}
+	c := r.payload()
+	c.skip(4 * uint32(len(l)))
+	return c.uint32() == 0
+}

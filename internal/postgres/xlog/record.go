@@ -12,6 +12,7 @@ import (
 const (
 	rmXLOG       = 0
 	rmXact       = 1
+	rmStorage    = 2
 	rmCLOG       = 3
 	rmDatabase   = 4
 	rmTablespace = 5
@@ -32,6 +33,12 @@ const (
 	postgresEpochMicro = 946684800e6 // 2000-01-01 in Unix time
 )
 
+// The IDs of a record's headers other than block references (xlogrecord.h).
+const topXID, origin, longData, shortData = 252, 253, 254, 255
+
+// The parts that a commit or an abort may have (xact.h).
+const hasDatabase, hasSubxacts, hasFiles, hasInvalidations, hasTwoPhase, hasStats = 1, 2, 4, 8, 16, 256
+
 var order = binary.LittleEndian
 
 // Record gives access to the contents of a WAL record.
@@ -39,7 +46,6 @@ type Record struct{ wal.Record }
 
 // payload returns the main data of a record without block references.
 func (r Record) payload() cursor {
-	const topXID, origin, longData, shortData = 252, 253, 254, 255
 	for c := cursor(r.Body()); len(c) > 0; {
 		switch c[0] {
 		case topXID:
@@ -86,7 +92,6 @@ func (r Record) CommitTime() (time.Time, bool) {
 // Commits reports whether the record commits xid, which may be a subtransaction
 // or a prepared transaction. The layout is that of xl_xact_commit in xact.h.
 func (r Record) Commits(xid uint32) bool {
-	const database, subxacts, files, invalidations, twoPhase, stats = 1, 2, 4, 8, 16, 256
 	if _, ok := r.CommitTime(); !ok {
 		return false
 	}
@@ -95,10 +100,10 @@ func (r Record) Commits(xid uint32) bool {
 	}
 	c := r.payload()[8:]
 	has := c.uint32()
-	if has&database != 0 {
+	if has&hasDatabase != 0 {
 		c.skip(8)
 	}
-	if has&subxacts != 0 {
+	if has&hasSubxacts != 0 {
 		for n := c.uint32(); n > 0 && len(c) > 0; n-- {
 			if c.uint32() == xid {
 				return true
@@ -109,12 +114,12 @@ func (r Record) Commits(xid uint32) bool {
 	if r.Magic > wal.Magic17 {
 		statSize = 16
 	}
-	for _, array := range []struct{ flag, size uint32 }{{files, 12}, {stats, statSize}, {invalidations, 16}} {
+	for _, array := range []struct{ flag, size uint32 }{{hasFiles, 12}, {hasStats, statSize}, {hasInvalidations, 16}} {
 		if has&array.flag != 0 {
 			c.skip(c.uint32() * array.size)
 		}
 	}
-	return has&twoPhase != 0 && c.uint32() == xid
+	return has&hasTwoPhase != 0 && c.uint32() == xid
 }
 
 // DropsDatabase reports whether replay of the record deletes a database's files.
@@ -128,23 +133,12 @@ func (r Record) DropsDatabase() bool {
 // OverwritesDatabaseRow reports whether the record changes a row of pg_database,
 // the only shared catalog that is updated in place. That takes effect without a commit.
 func (r Record) OverwritesDatabaseRow() bool {
-	const hasImage, hasHole, compressed14, compressed, globalTablespace = 0x10, 0x01, 0x02, 0x1C, 1664
-	c := cursor(r.Body()) // the first block reference (xlogrecord.h)
-	if r.Manager() != rmHeap || r.Kind() != heapInPlace || len(c) < 9 {
+	if r.Manager() != rmHeap || r.Kind() != heapInPlace {
 		return false
 	}
-	flags, image, mask := c[1], c[8], byte(compressed)
-	if r.Magic < wal.Magic15 {
-		mask = compressed14
-	}
-	c.skip(4)
-	if flags&hasImage != 0 {
-		c.skip(5)
-		if image&hasHole != 0 && image&mask != 0 {
-			c.skip(2)
-		}
-	}
-	return c.uint32() == globalTablespace
+	shared := false
+	err := r.blocks(func(b blockReference) { shared = shared || b.Tablespace == GlobalTablespace })
+	return err == nil && shared
 }
 
 // RestorePoint returns the name given to pg_create_restore_point, or "".

@@ -37,5 +37,25 @@ const (
 	PromoteIgnoresTheLease       Mutation = "promote-ignores-the-lease"
 )
 
+// The mutations of base backups, which the property test of package archive must detect.
+const (
+	IncrementTrustsWALForMaps    Mutation = "increment-trusts-wal-for-maps"
+	IncrementIgnoresChecksums    Mutation = "increment-ignores-pg-checksums"
+	IncrementIgnoresNewFiles     Mutation = "increment-ignores-new-files"
+	IncrementIgnoresDatabases    Mutation = "increment-ignores-databases"
+	IncrementIgnoresTruncation   Mutation = "increment-ignores-truncation"
+	IncrementIgnoresExtension    Mutation = "increment-ignores-extension"
+	IncrementIgnoresUnknownWAL   Mutation = "increment-ignores-unknown-wal"
+	IncrementIgnoresGaps         Mutation = "increment-ignores-gaps"
+	IncrementIgnoresHistory      Mutation = "increment-ignores-history"
+	IncrementIgnoresOrder        Mutation = "increment-ignores-order"
+	IncrementIgnoresRepairs      Mutation = "increment-ignores-repairs"
+	IncrementStartsAtParentsEnd  Mutation = "increment-starts-at-parents-end"
+	IncrementReadsOneBlock       Mutation = "increment-reads-one-block-of-a-record"
+	BackupCopiesUnloggedTables   Mutation = "backup-copies-unlogged-tables"
+	BackupCopiesControlFileFirst Mutation = "backup-copies-control-file-first"
+	BackupExcusesEveryBadPage    Mutation = "backup-excuses-every-bad-page"
+)
+
 // Active reports whether this build has the bug.
 func (m Mutation) Active() bool { return chosen == string(m) }
