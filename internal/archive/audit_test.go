@@ -135,7 +135,7 @@ func TestIncompleteBackupsFail(t *testing.T) {
 		link       bool
 	}{
 		{p.Data + "/base/1", "does not copy base/1,", true},
-		{p.Data + "/" + p.sql("SELECT pg_relation_filepath('there')"), "does not copy " + version[0], true},
+		{p.Data + "/" + p.sql("SELECT pg_relation_filepath('there')"), "does not copy " + p.sql("SELECT pg_relation_filepath('there')"), true},
 		{version[0], "no files of tablespace extra", false},
 	} {
 		moved := s.newPath()

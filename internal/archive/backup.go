@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -62,6 +64,8 @@ type Backup struct {
 
 	// FullBecause says of a new backup why it is not incremental, although that was asked for.
 	FullBecause string `json:"full_because,omitempty"`
+	// ComparedBecause says of a new increment why it read the whole database.
+	ComparedBecause string `json:"compared_because,omitempty"`
 
 	alone     bool // a prune has deleted the WAL after it
 	objects   []bucket.Object
@@ -154,19 +158,17 @@ func (a *Archive) BeginBackup(ctx context.Context, now time.Time, parent string)
 // FinishBackup makes a backup visible. Its files and WAL must be stored.
 func (a *Archive) FinishBackup(ctx context.Context, b Backup) error {
 	_, extras := backupDirs(b.ID)
-	if len(b.Skipped) > 0 {
-		if err := putJSON(ctx, a, extras+skippedName, b.Skipped); err != nil {
-			return err
-		}
-	}
-	if b.Incremental() {
-		if err := putJSON(ctx, a, extras+chainName, b.links); err != nil {
-			return err
-		}
-	}
 	text := b.format(a.Cluster)
 	info := File{b.infoKey(), int64(len(text)), checksum(text)}
-	if err := putJSON(ctx, a, extras+filesName, append(slices.Clip(b.Files), info)); err != nil {
+	var descriptions errgroup.Group
+	descriptions.Go(func() error { return putJSON(ctx, a, extras+filesName, append(slices.Clip(b.Files), info)) })
+	if len(b.Skipped) > 0 {
+		descriptions.Go(func() error { return putJSON(ctx, a, extras+skippedName, b.Skipped) })
+	}
+	if b.Incremental() {
+		descriptions.Go(func() error { return putJSON(ctx, a, extras+chainName, b.links) })
+	}
+	if err := descriptions.Wait(); err != nil {
 		return err
 	}
 	if err := a.Bucket.Put(ctx, info.Key, bytes.NewReader(text)); err != nil {

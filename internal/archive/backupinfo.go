@@ -28,6 +28,8 @@ type Info struct {
 	Size        int64         `json:"database_bytes,omitempty"`
 	Tablespaces []Tablespace  `json:"tablespaces,omitempty"`
 	Label       string        `json:"-"` // the backup_label file
+	// FromWAL means that an increment took the changed pages from the WAL, and did not read the others.
+	FromWAL bool `json:"changes_from_wal,omitempty"`
 }
 
 // Tablespace is a tablespace outside the data directory.
@@ -47,7 +49,7 @@ func (i Info) On(h xlog.History) bool {
 
 const infoTime = "2006-01-02 15:04:05.999999-07:00"
 
-// format writes only keys that barman 3.4 knows: it rejects a file with any other.
+// format writes only keys that barman 3.4 knows: it rejects a file with any other. It reads no increments.
 func (i Info) format(server string) []byte {
 	var b bytes.Buffer
 	size := xlog.LSN(i.SegmentSize)
@@ -64,6 +66,9 @@ func (i Info) format(server string) []byte {
 		fmt.Fprintf(&b, "tablespaces=[%s]\n", strings.Join(tuples, ", "))
 	}
 	fmt.Fprintf(&b, "timeline=%d\nversion=%d\nxlog_segment_size=%d\n", i.Timeline, i.Version, i.SegmentSize)
+	if i.FromWAL {
+		b.WriteString("changes=wal\n")
+	}
 	return b.Bytes()
 }
 
@@ -98,7 +103,7 @@ func parseInfo(file []byte) (Info, error) {
 	}
 	i := Info{
 		SystemID: number("systemid", 64), Version: int(number("version", 31)), SegmentSize: number("xlog_segment_size", 32),
-		Size: int64(number("size", 63)), Label: unquotePython(fields["backup_label"]),
+		Size: int64(number("size", 63)), Label: unquotePython(fields["backup_label"]), FromWAL: fields["changes"] == "wal",
 	}
 	point := func(name string) (time.Time, xlog.LSN, xlog.Timeline) {
 		t, err := time.Parse(infoTime, fields[name+"_time"])

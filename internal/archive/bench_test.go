@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 	a, openErr := archive.Open(context.Background(), job.Options, "shop")
 	source, err := pgx.ParseConfig(job.DSN)
 	if err = cmp.Or(jobErr, openErr, err); err == nil {
-		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: source, Jobs: 2, Incremental: job.Incremental})
+		_, err = basebackup.Create(context.Background(), a, basebackup.Options{Server: basebackup.Server{Login: source}, Jobs: 2, Incremental: job.Incremental})
 	}
 	if err != nil {
 		fmt.Println(err)

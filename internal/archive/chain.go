@@ -98,6 +98,7 @@ func compareID(b Backup, id string) int { return strings.Compare(b.ID, id) }
 // wrong with b too.
 func (b Backup) linked(others []Backup) Backup {
 	b.ancestors = nil
+	inherits := b.FromWAL // the pages that it did not read, and any doubt about them
 	for _, l := range b.links {
 		ancestor := Backup{ID: l.ID}
 		if i, found := slices.BinarySearchFunc(others, l.ID, compareID); !found {
@@ -109,6 +110,10 @@ func (b Backup) linked(others []Backup) Backup {
 		if b.Damage == nil {
 			b.Damage = ancestor.Damage
 		}
+		if inherits && b.Suspect == "" && ancestor.Suspect != "" {
+			b.Suspect = "it has pages of backup " + ancestor.ID + ", which is suspect"
+		}
+		inherits = inherits && ancestor.FromWAL
 		v := ancestor.Verification
 		if v == nil || b.Verification != nil && !b.Verification.Time.Before(v.Time) {
 			continue

@@ -113,7 +113,7 @@ func (c chain) testRestore(t *testing.T, s *site) {
 // needed returns objects without which the second increment cannot be restored.
 func (c chain) needed() []string {
 	first, second := "holdfast/increments/"+c.first.ID, "holdfast/increments/"+c.second.ID
-	return []string{"base/" + c.full.ID + "/data.tar.gz", c.first.Files[0].Key, c.second.Files[0].Key, "base/" + c.full.ID + "/backup.info",
+	return []string{"base/" + c.full.ID + "/data.tar.zst", c.first.Files[0].Key, c.second.Files[0].Key, "base/" + c.full.ID + "/backup.info",
 		first + "/backup.info", first + "/chain.json", first + "/files.json", second + "/backup.info", second + "/chain.json", second + "/files.json"}
 }
 

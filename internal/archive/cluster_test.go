@@ -26,7 +26,7 @@ func TestArchiveOfAnAgentsServer(t *testing.T) {
 	p := (&server{site: s, Server: &pgtest.Server{Data: n.DataDir()}, conn: conn}).startShipping(ship.Config{})
 	standby, err := pgx.ParseConfig(c.Standbys()[0].SuperuserDSN("postgres"))
 	check(t, err)
-	_, err = basebackup.Create(t.Context(), s.store, basebackup.Options{Server: standby, SwitchWAL: p.SwitchWAL, WALTimeout: 30 * time.Second})
+	_, err = basebackup.Create(t.Context(), s.store, basebackup.Options{Server: basebackup.Server{Login: standby}, SwitchWAL: p.SwitchWAL, WALTimeout: 30 * time.Second})
 	check(t, err)
 	p.sql("CREATE TABLE public.ledger (id serial, entry text)")
 	p.write("a")

@@ -92,7 +92,7 @@ func (c *copier) put(ctx context.Context, key string, body io.Reader) (corrupt b
 		if err != nil {
 			return false, err
 		}
-		switch err := c.src.decode(ctx, key, bytes.NewReader(data), func(io.Reader) error { return nil }); {
+		switch err := c.src.decode(ctx, key, bytes.NewReader(data), 1, func(io.Reader) error { return nil }); {
 		case IsDamage(err) || errors.Is(err, ErrEncrypted) && c.misSized[key]:
 			return true, nil
 		case err != nil && !errors.Is(err, ErrEncrypted):

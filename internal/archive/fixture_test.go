@@ -342,7 +342,7 @@ func (p *server) shipped() {
 
 func (p *server) tryBackup(o basebackup.Options) (archive.Backup, error) {
 	var err error
-	o.Server, err = pgx.ParseConfig(p.DSN())
+	o.Login, err = pgx.ParseConfig(p.DSN())
 	check(p.t, err)
 	o.PartSize, o.WALTimeout = 10<<20, cmp.Or(o.WALTimeout, 30*time.Second)
 	return basebackup.Create(p.t.Context(), p.store, o)

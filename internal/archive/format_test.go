@@ -105,7 +105,7 @@ func TestOtherCompressions(t *testing.T) {
 	_ = w.Close()
 	for key, stored := range map[string][]byte{"x": []byte("wal"), "x.zst": encoder.EncodeAll([]byte("wal"), nil), "x.snappy": framed.Bytes(), "x.lz4": nil} {
 		var got []byte
-		err := new(Archive).decode(t.Context(), key, bufio.NewReader(bytes.NewReader(stored)), func(r io.Reader) (err error) { got, err = io.ReadAll(r); return err })
+		err := new(Archive).decode(t.Context(), key, bufio.NewReader(bytes.NewReader(stored)), 1, func(r io.Reader) (err error) { got, err = io.ReadAll(r); return err })
 		if supported := stored != nil; IsDamage(err) || supported != (err == nil && string(got) == "wal") {
 			t.Errorf("%s: %q, %v", key, got, err)
 		}

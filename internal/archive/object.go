@@ -16,13 +16,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"filippo.io/age"
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/snappy"
 	"github.com/klauspost/compress/zstd"
-	"github.com/klauspost/pgzip"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
@@ -127,77 +125,6 @@ func (m *meter) Read(p []byte) (int, error) {
 
 func (m *meter) file(key string) File { return File{key, m.size, hex.EncodeToString(m.sum.Sum(nil))} }
 
-// PutBackupFile streams what write produces into a file of backup id: a tar, a
-// page list or ManifestName. It compresses on up to jobs CPUs.
-func (a *Archive) PutBackupFile(ctx context.Context, id, name string, jobs int, write func(io.Writer) error) (File, error) {
-	dir, extras := backupDirs(id)
-	suffix := a.dataSuffix()
-	if name == ManifestName {
-		dir = extras
-	}
-	if isIncremental(id) { // barman does not read these
-		suffix = zstdSuffix + strings.TrimPrefix(suffix, gzipSuffix)
-	}
-	return a.putStream(ctx, dir+"/"+name+suffix, jobs, write)
-}
-
-// putStream compresses and encrypts as the key says.
-func (a *Archive) putStream(ctx context.Context, key string, jobs int, write func(io.Writer) error) (File, error) {
-	r, w := io.Pipe()
-	body := &meter{r: r, sum: sha256.New()}
-	stored := make(chan error, 1)
-	go func() {
-		err := a.Bucket.Put(ctx, key, body)
-		r.CloseWithError(err)
-		stored <- err
-	}()
-	err := a.compressStream(key, w, jobs, write)
-	w.CloseWithError(err)
-	err = cmp.Or(err, <-stored)
-	return body.file(key), err
-}
-
-func (a *Archive) compressStream(key string, w io.Writer, jobs int, write func(io.Writer) error) error {
-	encrypted, err := a.encrypt(key, w)
-	if err != nil {
-		return err
-	}
-	if _, compression := splitKey(key); compression == zstdSuffix {
-		z, err := zstd.NewWriter(encrypted, zstd.WithEncoderConcurrency(jobs), zstd.WithWindowSize(1<<20))
-		if err != nil {
-			return err
-		}
-		return cmp.Or(write(z), z.Close(), encrypted.Close())
-	}
-	// The result is a single gzip member, because barman misreads concatenated ones.
-	// pgzip leaks a goroutine if its output fails, so the error goes around it.
-	var failed atomic.Pointer[error]
-	z, _ := pgzip.NewWriterLevel(writerFunc(func(p []byte) (int, error) {
-		if _, err := encrypted.Write(p); err != nil {
-			failed.CompareAndSwap(nil, &err)
-		}
-		return len(p), nil
-	}), pgzip.BestSpeed)
-	if err := z.SetConcurrency(1<<20, jobs); err != nil {
-		return err
-	}
-	err = write(writerFunc(func(p []byte) (int, error) {
-		if err := failed.Load(); err != nil {
-			return 0, *err
-		}
-		return z.Write(p)
-	}))
-	err = cmp.Or(err, z.Close(), encrypted.Close())
-	if failed.Load() != nil {
-		return *failed.Load()
-	}
-	return err
-}
-
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
-
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
@@ -205,6 +132,11 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 // Read passes the decrypted and decompressed contents of f to read, then checks
 // the whole object. What read saw is trustworthy only if Read returns nil.
 func (a *Archive) Read(ctx context.Context, f File, read func(io.Reader) error) error {
+	return a.ReadParallel(ctx, f, 1, read)
+}
+
+// ReadParallel is Read with several CPUs for a file of a backup that zstd has compressed.
+func (a *Archive) ReadParallel(ctx context.Context, f File, jobs int, read func(io.Reader) error) error {
 	body, err := a.Bucket.Get(ctx, f.Key)
 	if errors.Is(err, bucket.ErrNotFound) {
 		return missing(f.Key)
@@ -213,7 +145,7 @@ func (a *Archive) Read(ctx context.Context, f File, read func(io.Reader) error) 
 	}
 	defer func() { _ = body.Close() }()
 	stored := &meter{r: body, sum: sha256.New()}
-	err = a.decode(ctx, f.Key, bufio.NewReaderSize(stored, 64<<10), read)
+	err = a.decode(ctx, f.Key, bufio.NewReaderSize(stored, 64<<10), jobs, read)
 	if f.SHA256 != "" && (err == nil || errors.Is(err, ErrEncrypted) && len(a.identities) > 0) {
 		_, _ = io.Copy(io.Discard, stored) // stored.err keeps the error
 		if stored.file(f.Key) != f {
@@ -223,7 +155,7 @@ func (a *Archive) Read(ctx context.Context, f File, read func(io.Reader) error) 
 	return cmp.Or(ctx.Err(), stored.err, err)
 }
 
-func (a *Archive) decode(ctx context.Context, key string, r io.Reader, read func(io.Reader) error) (err error) {
+func (a *Archive) decode(ctx context.Context, key string, r io.Reader, jobs int, read func(io.Reader) error) (err error) {
 	if strings.HasSuffix(key, ageSuffix) {
 		if len(a.identities) == 0 {
 			return fmt.Errorf("%w: give the private key with --age-identity-file", ErrEncrypted)
@@ -234,8 +166,11 @@ func (a *Archive) decode(ctx context.Context, key string, r io.Reader, read func
 			return Corrupt(key, err)
 		}
 	}
-	if r, err = decompress(key, r); err != nil {
+	if r, err = decompress(key, r, jobs); err != nil {
 		return err
+	}
+	if z, ok := r.(*zstd.Decoder); ok {
+		defer z.Close()
 	}
 	contents := readerFunc(func(p []byte) (int, error) {
 		if err := ctx.Err(); err != nil {
@@ -254,7 +189,7 @@ func (a *Archive) decode(ctx context.Context, key string, r io.Reader, read func
 	return err
 }
 
-func decompress(key string, r io.Reader) (io.Reader, error) {
+func decompress(key string, r io.Reader, jobs int) (io.Reader, error) {
 	switch _, compression := splitKey(key); compression {
 	case "":
 		return r, nil
@@ -269,7 +204,7 @@ func decompress(key string, r io.Reader) (io.Reader, error) {
 	case ".snappy":
 		return snappy.NewReader(r), nil
 	case zstdSuffix:
-		return zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // starts no goroutine
+		return zstd.NewReader(r, zstd.WithDecoderConcurrency(jobs), zstd.WithDecodeFramesConcurrently(frameSize), zstd.WithDecoderLowmem(false))
 	default:
 		return nil, fmt.Errorf("%s: %s compression is not supported: restore this archive with barman-cloud-restore", key, compression)
 	}

@@ -9,26 +9,50 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // Each backup has the hashes of the pages that it stores. They are not among its Files: a restore
 // does not need them, and their loss only makes the next backup a full one.
 
+// The page lists that describe a backup.
 const (
-	hashesName     = "/page_hashes" + zstdSuffix
+	// HashesName has every file, and the hashes of the pages that the backup stores.
+	HashesName = "page_hashes"
+	// OutlineName has every file, and the hashes of all pages outside the main forks. An increment
+	// that takes the changed pages from the WAL needs no more, so its cost does not follow the database's size.
+	OutlineName = "outline"
+)
+
+const (
 	hashesInfoName = "/page_hashes.json"
 	hashKeyName    = "/page_key" + gzipSuffix + ageSuffix
 )
 
+// PageHashes describes a backup's page hashes.
+type PageHashes struct {
+	Hashes  File   `json:"hashes"`
+	Outline File   `json:"outline,omitzero"`
+	Parts   []Part `json:"parts,omitempty"`
+	Origin  Origin `json:"origin,omitzero"`
+}
+
+// Origin has those facts about a backup's server that can change without any WAL.
+type Origin struct {
+	DataChecksums string `json:"data_checksums"` // the setting
+	Member        string `json:"member,omitempty"`
+	Incarnation   uint64 `json:"incarnation,string,omitempty"` // of the member's data directory
+}
+
 type hashesInfo struct {
-	Hashes File   `json:"hashes"`
-	KeyID  string `json:"key_id,omitempty"`
+	PageHashes
+	KeyID string `json:"key_id,omitempty"`
 	// Recipients identifies the age recipients. A chain has one set of them.
 	Recipients string `json:"recipients,omitempty"`
-	Parts      []Part `json:"parts,omitempty"`
 }
 
 // Part says that the next so many entries of a backup's hashes are in one of its tars or page lists.
@@ -69,50 +93,92 @@ func (a *Archive) recipientsID() string {
 	return Digest(fmt.Append(nil, slices.Sorted(slices.Values(a.recipientKeys))))
 }
 
-// PutHashes stores the stream that write produces as the hashes of backup id. It returns the object's size.
-func (a *Archive) PutHashes(ctx context.Context, id string, key HashKey, write func(io.Writer) ([]Part, error)) (int64, error) {
+// PutPageHashes records the uploaded page hashes of backup id, and their key.
+func (a *Archive) PutPageHashes(ctx context.Context, id string, key HashKey, h PageHashes) error {
 	_, extras := backupDirs(id)
-	var parts []Part
-	f, err := a.putStream(ctx, extras+hashesName, 1, func(w io.Writer) (err error) {
-		parts, err = write(w)
-		return err
-	})
-	if err == nil && len(key) > 0 && !isIncremental(id) {
-		_, err = a.putCompressed(ctx, extras+hashKeyName, key)
+	if len(key) > 0 && !isIncremental(id) {
+		if _, err := a.putCompressed(ctx, extras+hashKeyName, key); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = putJSON(ctx, a, extras+hashesInfoName, hashesInfo{f, key.id(), a.recipientsID(), parts})
-	}
-	return f.Size, err
+	return putJSON(ctx, a, extras+hashesInfoName, hashesInfo{h, key.id(), a.recipientsID()})
 }
 
-// ReadHashes fills an empty table with the hashes of all pages of b, and returns their key. An
-// encrypted archive needs the secret that NewHashKey got for the chain, or the private key.
-func (a *Archive) ReadHashes(ctx context.Context, b Backup, secret []byte, table *pagelist.Table) (HashKey, error) {
-	key := a.NewHashKey(secret)
+// Parent is a backup on which an increment builds.
+type Parent struct {
+	Backup
+	PageHashes
+	Key HashKey
+
+	archive *Archive
+}
+
+// OpenParent finds the page hashes of b and their key. An encrypted archive needs the secret that
+// NewHashKey got for the chain, or the private key.
+func (a *Archive) OpenParent(ctx context.Context, b Backup, secret []byte) (*Parent, error) {
+	p := &Parent{Backup: b, Key: a.NewHashKey(secret), archive: a}
 	for _, part := range b.Chain() {
-		_, extras := backupDirs(part.ID)
-		info, err := getJSON[hashesInfo](ctx, a, extras+hashesInfoName)
-		switch {
-		case IsDamage(err):
-			return nil, fmt.Errorf("backup %s has no page hashes", part.ID)
-		case err != nil:
-			return nil, err
-		case info.Recipients != a.recipientsID():
-			return nil, fmt.Errorf("the encryption keys have changed since backup %s", part.ID)
-		case info.KeyID != key.id() && len(a.identities) == 0:
-			return nil, fmt.Errorf("another member took backup %s, and comparing its pages needs archive.age_identity_file", b.Full().ID)
-		case info.KeyID != key.id():
-			stored := File{Key: extrasDir + b.Full().ID + hashKeyName}
-			if key, err = a.readDocument(ctx, stored); err != nil || info.KeyID != key.id() {
-				return nil, cmp.Or(err, error(Corrupt(stored.Key, errChecksum)))
-			}
-		}
-		if err := a.Read(ctx, info.Hashes, table.Add); err != nil {
-			return nil, fmt.Errorf("read the page hashes of backup %s: %w", part.ID, err)
+		if !part.has(HashesName+zstdSuffix) || !part.has(path.Base(hashesInfoName)) {
+			return nil, fmt.Errorf("the archive lacks the page hashes of backup %s", part.ID)
 		}
 	}
-	return key, table.Check()
+	info, err := p.readInfo(ctx, b.ID)
+	switch {
+	case err != nil:
+		return nil, err
+	case info.KeyID == p.Key.id():
+	case len(a.identities) == 0:
+		return nil, fmt.Errorf("another member took backup %s, and comparing its pages needs archive.age_identity_file", b.Full().ID)
+	default:
+		stored := File{Key: extrasDir + b.Full().ID + hashKeyName}
+		if p.Key, err = a.readDocument(ctx, stored); err != nil || info.KeyID != p.Key.id() {
+			return nil, cmp.Or(err, error(Corrupt(stored.Key, errChecksum)))
+		}
+	}
+	p.PageHashes = info.PageHashes
+	return p, nil
+}
+
+// has reports whether the listing showed an object of b with this name.
+func (b Backup) has(name string) bool {
+	return slices.ContainsFunc(b.objects, func(o bucket.Object) bool { return path.Base(o.Key) == name })
+}
+
+func (p *Parent) readInfo(ctx context.Context, id string) (hashesInfo, error) {
+	_, extras := backupDirs(id)
+	info, err := getJSON[hashesInfo](ctx, p.archive, extras+hashesInfoName)
+	switch {
+	case err != nil:
+		return info, fmt.Errorf("read the page hashes of backup %s: %w", id, err)
+	case info.Recipients != p.archive.recipientsID():
+		return info, fmt.Errorf("the encryption keys have changed since backup %s", id)
+	}
+	return info, nil
+}
+
+// ReadOutline fills an empty table with the parent's OutlineName.
+func (p *Parent) ReadOutline(ctx context.Context, table *pagelist.Table) error {
+	if err := p.archive.Read(ctx, p.Outline, table.Add); err != nil {
+		return fmt.Errorf("read the outline of backup %s: %w", p.ID, err)
+	}
+	return nil
+}
+
+// ReadHashes fills an empty table with the hashes of all the parent's pages.
+func (p *Parent) ReadHashes(ctx context.Context, table *pagelist.Table) error {
+	for _, part := range p.Chain() {
+		info, err := p.readInfo(ctx, part.ID)
+		if err != nil {
+			return err
+		}
+		if info.KeyID != p.Key.id() {
+			return fmt.Errorf("the page hashes of backup %s have another key than those of %s", part.ID, p.ID)
+		}
+		if err := p.archive.Read(ctx, info.Hashes, table.Add); err != nil {
+			return fmt.Errorf("read the page hashes of backup %s: %w", part.ID, err)
+		}
+	}
+	return table.Check()
 }
 
 // ErrNoHashes means that a backup's page hashes are missing or damaged. The backup may be intact.

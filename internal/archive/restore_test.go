@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -210,7 +209,7 @@ func (st story) testDamage(t *testing.T, s *site) {
 	segments, tails := s.keys("wals/000000040"), s.keys("holdfast/tail/")
 	base := "base/" + st.second.ID
 	for i, key := range []string{
-		base + "/data_0001.tar.gz", segments[len(segments)-1], tails[1], base + "/backup.info",
+		base + "/data_0001.tar.zst", segments[len(segments)-1], tails[1], base + "/backup.info",
 		"wals/00000004.history.gz", "holdfast/backups/" + st.second.ID + "/files.json",
 	} {
 		intact := buckettest.Get(t, s.faults, key)
@@ -227,7 +226,7 @@ func (st story) testDamage(t *testing.T, s *site) {
 				name = key[:min(len(key), 73)] // a tail's time is lost with it
 			}
 			s.verify(3, name)
-			if strings.HasSuffix(key, ".tar.gz") {
+			if strings.HasSuffix(key, ".tar.zst") {
 				s.restoreFails(3, name, "--backup", st.second.ID)
 				s.restores("abcdefg") // from the first backup
 				continue
@@ -261,10 +260,10 @@ func (st story) testEscape(t *testing.T, s *site) {
 		{Name: "../../../" + filepath.Base(outside) + "/x"}, {Name: outside + "/x"},
 		{Name: "link", Typeflag: tar.TypeSymlink, Linkname: outside}, {Name: "hard", Typeflag: tar.TypeLink, Linkname: outside + "/x"},
 	} {
-		_, err := s.store.PutBackupFile(t.Context(), st.second.ID, "data.tar", 1, func(w io.Writer) error {
-			out := tar.NewWriter(w)
-			return cmp.Or(out.WriteHeader(&h), out.WriteHeader(&tar.Header{Name: "link/x"}), out.Close())
-		})
+		u, err := s.store.Upload(t.Context(), st.second.ID, "data.tar", archive.Compression{})
+		check(t, err)
+		out := tar.NewWriter(u)
+		_, err = u.Finish(cmp.Or(out.WriteHeader(&h), out.WriteHeader(&tar.Header{Name: "link/x"}), out.Close()))
 		check(t, err)
 		s.restoreFails(3, strconv.Quote(h.Name))
 	}

@@ -76,7 +76,7 @@ func TestPruneDuringAVerificationIsNoDamage(t *testing.T) {
 	plan, err := s.catalog().PlanPrune(archive.Retention{Backups: 1}, time.Now())
 	check(t, err)
 	s.faults.SetHook(func(op buckettest.Op, key string) error {
-		if op == buckettest.OpGet && old.Owns(key) && strings.HasSuffix(key, "/data.tar.gz") {
+		if op == buckettest.OpGet && old.Owns(key) && strings.HasSuffix(key, "/data.tar.zst") {
 			return s.store.Prune(t.Context(), plan)
 		}
 		return nil
@@ -111,7 +111,7 @@ func TestBackupAndVerifyUnderEverySetting(t *testing.T) {
 				o := basebackup.Options{Incremental: incremental, PartSize: 10 << 20, WALTimeout: 30 * time.Second, SwitchWAL: p.SwitchWAL}
 				server, err := pgx.ParseConfig(p.DSN())
 				check(t, err)
-				o.Server = pgsession.Superuser(0).For(server)
+				o.Login = pgsession.Superuser(0).For(server)
 				b, err := basebackup.Create(t.Context(), p.store, o)
 				check(t, err)
 				equal(t, "incremental", b.Incremental(), incremental)

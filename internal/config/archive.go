@@ -21,6 +21,7 @@ type Archive struct {
 	Location        string   `yaml:"location,omitempty"` // compared with the members' zones; default: Region
 	AgeRecipients   []string `yaml:"age_recipients,omitempty"`
 	AgeIdentityFile string   `yaml:"age_identity_file,omitempty"`
+	Compression     string   `yaml:"compression,omitempty"` // of full backups: zstd, which is the default, or Gzip
 
 	// Policy parses these.
 	Interval    string `yaml:"interval,omitempty"`
@@ -57,6 +58,9 @@ type FromArchive struct {
 
 	AcceptLoss []string `yaml:"accept_loss,omitempty"` // see restore.Losses
 }
+
+// Gzip is the Compression that barman can read.
+const Gzip = "gzip"
 
 // DefaultVerifyDir is where trial restores go without archive.verify_dir.
 const DefaultVerifyDir = "/var/tmp"
@@ -147,6 +151,8 @@ func (n *Node) validateArchive() error {
 		return err
 	case a.Keep < 1 && n.source.has("archive.keep"):
 		return at("archive.keep", errors.New("use 1 or more backups; to keep all, set keep_for: forever"))
+	case !slices.Contains([]string{"", "zstd", Gzip}, a.Compression):
+		return at("archive.compression", errors.New("use zstd, or gzip for backups that barman can read"))
 	case slices.ContainsFunc(a.AgeRecipients, invalidRecipient):
 		return at("archive.age_recipients", errors.New("use the public key (age1...) that age-keygen prints"))
 	case same(a.CopyTo.Options, ""):

@@ -1,49 +1,50 @@
-// Package basebackup streams a full or incremental base backup from a primary or a standby into an
-// archive, without a local copy.
+// Package basebackup takes a full or incremental base backup of a primary or a standby on this host,
+// and streams it into an archive without a local copy. job.run has the steps.
 package basebackup
 
 import (
-	"archive/tar"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"runtime"
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
-	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Options configures one backup.
 type Options struct {
-	// Server is an ordinary connection to any database, as a superuser or a role
-	// with REPLICATION. It needs no "replication" line in pg_hba.conf.
-	Server *pgx.ConnConfig
+	Server
 	// SwitchWAL runs pg_switch_wal() on the primary. A backup from a standby
 	// needs it to get its last segment archived. It is retried on failure.
-	SwitchWAL func(context.Context) error
-	Owner     string // see archive.Identity
-	Member    string // recorded in the label; see MemberOf
+	SwitchWAL   func(context.Context) error
+	Owner       string // see archive.Identity
+	Member      string // recorded in the label; see MemberOf
+	Incarnation uint64 // of the member's data directory
 
 	// Zeroed, if set, is told of each stored page that is all zeros, which no checksum covers. file is
 	// relative to the data directory. It must not block.
 	Zeroed func(file string, block int64)
 
-	// Incremental stores only the pages that differ from the newest backup's. If that backup
+	// Incremental stores only the pages that have changed since the newest backup. If that backup
 	// cannot be built on, the result is a full backup with FullBecause.
-	Incremental  bool
-	ScratchDir   string                  // for the parent's page hashes, 0.2 % of its size; default: the temporary directory
+	Incremental bool
+	// Repaired means that a member has had a damaged page since the newest backup began. An increment
+	// then compares all pages, so that it inherits no damage.
+	Repaired     bool
+	ScratchDir   string                  // for the parent's page hashes, up to 0.2 % of its size; default: the temporary directory
 	CheckScratch func(bytes int64) error // if set, may refuse that space
 	Secret       []byte                  // see archive.Archive.NewHashKey
 
-	Jobs             int           // CPUs that compress; default: all, up to 4
+	Gzip             bool          // see archive.Compression
+	Jobs             int           // CPUs; default: all, up to 4
 	SpreadCheckpoint bool          // start later, with less I/O
 	PartSize         int64         // start a new object after this many bytes; default 128 MB
 	WALTimeout       time.Duration // how long to wait for the backup's WAL; default 10 minutes
@@ -57,25 +58,33 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 	o.PartSize = cmp.Or(o.PartSize, 128<<20)
 	o.WALTimeout = cmp.Or(o.WALTimeout, 10*time.Minute)
 	ctx = o.Progress.WaitOutOutages(ctx, 0)
+	b, err := create(ctx, a, o)
+	if unusable, ok := errors.AsType[unusableParent](err); ok && ctx.Err() == nil {
+		o.Incremental = false
+		b, err = create(ctx, a, o)
+		b.FullBecause = unusable.Error()
+	}
+	return b, err
+}
+
+// job is one backup in progress.
+type job struct {
+	Options
+	archive  *archive.Archive
+	identity archive.Identity
+	server   *session
+	parent   *archive.Parent // nil for a full backup
+	backup   archive.Backup
+}
+
+func create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup, error) {
 	server, err := connect(ctx, o.Server)
 	if err != nil {
-		return archive.Backup{}, fmt.Errorf("connect for a base backup: %w", err)
-	}
-	defer server.close()
-	j := &job{Options: o, archive: a, server: server, copied: map[string]bool{}, hashKey: a.NewHashKey(o.Secret)}
-	j.identity = archive.Identity{SystemID: server.systemID, SegmentSize: server.segmentSize, Owner: o.Owner}
-	if _, err := a.Claim(ctx, j.identity); err != nil {
 		return archive.Backup{}, err
 	}
-	if o.Incremental {
-		if err := j.chooseParent(ctx); err != nil {
-			j.backup.FullBecause = err.Error()
-		} else {
-			defer func() { _ = j.parent.Close() }()
-		}
-	}
-	j.backup.Info = archive.Info{SystemID: server.systemID, SegmentSize: server.segmentSize, Version: server.version, BeginTime: now()}
-	if j.backup.ID, err = a.BeginBackup(ctx, j.backup.BeginTime, j.backup.Parent); err != nil {
+	defer server.close()
+	j := &job{Options: o, archive: a, server: server, identity: archive.Identity{SystemID: server.systemID, SegmentSize: server.segmentSize, Owner: o.Owner}}
+	if err := j.reserveID(ctx); err != nil {
 		return archive.Backup{}, err
 	}
 	if err := j.run(ctx); err != nil {
@@ -86,6 +95,151 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 		return archive.Backup{}, fmt.Errorf("base backup %s: %w", j.backup.ID, err)
 	}
 	return j.backup, nil
+}
+
+// reserveID claims the archive and chooses the parent, on which the ID depends.
+func (j *job) reserveID(ctx context.Context) (err error) {
+	if _, err := j.archive.Claim(ctx, j.identity); err != nil {
+		return err
+	}
+	if j.Incremental {
+		j.Progress.Report("finding the last backup", 0, 0)
+		if j.parent, err = findParent(ctx, j.archive, j.Secret); err != nil {
+			j.backup.FullBecause = err.Error()
+		} else {
+			j.backup.BuildOn(j.parent.Backup)
+		}
+	}
+	j.backup.Info = archive.Info{SystemID: j.server.systemID, SegmentSize: j.server.segmentSize, Version: j.server.version, BeginTime: now()}
+	j.backup.ID, err = j.archive.BeginBackup(ctx, j.backup.BeginTime, j.backup.Parent)
+	return err
+}
+
+// run takes the backup, step by step.
+func (j *job) run(ctx context.Context) error {
+	listing, err := j.start(ctx)
+	if err != nil {
+		return err
+	}
+	reader := &datafiles.Reader{Jobs: j.Jobs, Hash: true, HashKey: j.archive.NewHashKey(j.Secret)}
+	objects := &store{listing: listing, partSize: j.PartSize, zeroed: j.Zeroed, upload: func(name string) (*archive.Upload, error) { return j.upload(ctx, name) }}
+	if j.parent != nil {
+		base, err := j.loadBaseline(ctx, listing)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = base.hashes.Close() }()
+		reader.Next, reader.HashKey, objects.parent = base.next, j.parent.Key, base.hashes
+	}
+	if err := j.copyFiles(ctx, listing, reader, objects); err != nil {
+		_, _, err = objects.close(err)
+		return err
+	}
+	if err := j.awaitUploads(ctx, objects, reader.HashKey); err != nil {
+		return err
+	}
+	if err := j.server.checkBadPages(ctx, reader.BadPages(), j.listWAL); err != nil {
+		return err
+	}
+	if err := j.archive.CheckChain(ctx, j.backup); err != nil {
+		return err
+	}
+	return j.archive.FinishBackup(ctx, j.backup)
+}
+
+// start begins the backup on the server, and returns the files that it must hold.
+func (j *job) start(ctx context.Context) (*datafiles.Listing, error) {
+	b := &j.backup
+	j.Progress.Report("waiting for a checkpoint", 0, 0)
+	if err := j.server.start(ctx, label(b.ID, j.Member), !j.SpreadCheckpoint); err != nil {
+		return nil, err
+	}
+	b.BeginLSN, b.Timeline = j.server.begin.LSN, j.server.begin.Timeline
+	listing, err := j.server.dir.List()
+	if err != nil {
+		return nil, err
+	}
+	b.Skipped = listing.Skipped
+	for _, t := range listing.Tablespaces {
+		name := cmp.Or(j.server.expected[xlog.Relation{Tablespace: t.OID}].name, fmt.Sprint(t.OID))
+		b.Tablespaces = append(b.Tablespaces, archive.Tablespace{Name: name, OID: t.OID, Location: t.Location})
+	}
+	return listing, nil
+}
+
+// copyFiles passes the files from reader to objects, and ends the backup on the server.
+func (j *job) copyFiles(ctx context.Context, listing *datafiles.Listing, reader *datafiles.Reader, objects *store) error {
+	if err := objects.open(); err != nil {
+		return err
+	}
+	b := &j.backup
+	var current *datafiles.File
+	err := j.server.read(ctx, reader, listing, func(p datafiles.Piece) error {
+		if p.File != current {
+			current, b.Size = p.File, b.Size+p.File.Size
+		}
+		done := b.Size - p.File.Size + p.First*pagelist.PageSize
+		j.Progress.Report("copying data", done, max(listing.Size, b.Size))
+		return objects.add(p)
+	})
+	if err != nil {
+		return err
+	}
+	j.server.close()
+	b.EndLSN, b.EndTimeline, b.EndTime, b.Label = j.server.end.LSN, j.server.end.Timeline, now(), j.server.label
+	return nil
+}
+
+// awaitUploads returns when the archive has the backup's data, its descriptions and its WAL.
+func (j *job) awaitUploads(ctx context.Context, objects *store, key archive.HashKey) error {
+	var parts []archive.File
+	var hashes archive.PageHashes
+	var manifest archive.File
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		if parts, hashes, err = objects.close(nil); err != nil {
+			return err
+		}
+		hashes.Origin = j.origin()
+		return j.archive.PutPageHashes(ctx, j.backup.ID, key, hashes)
+	})
+	g.Go(func() (err error) {
+		manifest, err = j.putManifest(ctx, objects.manifest)
+		return err
+	})
+	g.Go(func() error { return j.awaitWAL(ctx) })
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	j.backup.Files = append(parts, manifest)
+	j.backup.StoredSize = hashes.Hashes.Size + hashes.Outline.Size
+	for _, f := range j.backup.Files {
+		j.backup.StoredSize += f.Size
+	}
+	return nil
+}
+
+func (j *job) upload(ctx context.Context, name string) (*archive.Upload, error) {
+	return j.archive.Upload(ctx, j.backup.ID, name, archive.Compression{Gzip: j.Gzip, Jobs: j.Jobs})
+}
+
+func (j *job) putManifest(ctx context.Context, entries []manifestEntry) (archive.File, error) {
+	h := xlog.History{{Timeline: j.backup.Timeline}}
+	if j.backup.EndTimeline != j.backup.Timeline {
+		var err error
+		if h, err = j.server.history(j.backup.EndTimeline); err != nil {
+			return archive.File{}, fmt.Errorf("read the history of the backup's end: %w", err)
+		}
+	}
+	u, err := j.upload(ctx, archive.ManifestName)
+	if err != nil {
+		return archive.File{}, err
+	}
+	return u.Finish(writeManifest(u, entries, j.backup.Info, h))
+}
+
+func (j *job) origin() archive.Origin {
+	return archive.Origin{DataChecksums: j.server.checksums, Member: j.Member, Incarnation: j.Incarnation}
 }
 
 func label(id, member string) string {
@@ -104,199 +258,3 @@ func MemberOf(b archive.Backup) string {
 
 // now rounds up to the precision with which ranges are printed.
 func now() time.Time { return time.Now().UTC().Add(time.Millisecond).Truncate(time.Millisecond) }
-
-type job struct {
-	Options
-	archive  *archive.Archive
-	identity archive.Identity
-	server   *session
-	backup   archive.Backup
-	estimate int64
-	copied   map[string]bool // see noteEntry
-
-	parent  *pagelist.Table // nil for a full backup
-	hashKey archive.HashKey
-	hasher  *pagelist.Hasher
-	hashes  *pagelist.Writer
-	parts   []archive.Part
-	entries int // of the object that is being uploaded
-	page    [pagelist.PageSize]byte
-}
-
-func (j *job) run(ctx context.Context) (err error) {
-	b := &j.backup
-	j.Progress.Report("waiting for a checkpoint", 0, 0)
-	if b.BeginLSN, b.Timeline, err = j.server.start(label(b.ID, j.Member), !j.SpreadCheckpoint); err != nil {
-		return err
-	}
-	spaces, estimate, err := j.server.tablespaces()
-	if err != nil {
-		return err
-	}
-	j.estimate = estimate
-	size, err := j.archive.PutHashes(ctx, b.ID, j.hashKey, func(w io.Writer) ([]archive.Part, error) {
-		j.hasher, j.hashes = pagelist.NewHasher(j.hashKey), pagelist.NewWriter(w, pagelist.Hashes)
-		for _, t := range spaces {
-			if t.OID != 0 {
-				b.Tablespaces = append(b.Tablespaces, t)
-			}
-			if err := j.uploadTablespace(ctx, t.OID); err != nil {
-				return nil, err
-			}
-		}
-		return j.parts, j.hashes.Close()
-	})
-	b.StoredSize += size
-	if err != nil {
-		return err
-	}
-	if err := j.server.nextFile(); err != nil {
-		return err
-	}
-	if err := j.upload(ctx, archive.ManifestName, func(w io.Writer) error { _, err := io.Copy(w, j.server); return err }); err != nil {
-		return err
-	}
-	if b.EndLSN, b.EndTimeline, err = j.server.finish(); err != nil {
-		return err
-	}
-	if err := j.checkComplete(); err != nil {
-		return err
-	}
-	j.server.close()
-	b.EndTime = now()
-	if err := j.awaitWAL(ctx); err != nil {
-		return err
-	}
-	if err := j.archive.CheckChain(ctx, *b); err != nil {
-		return err
-	}
-	return j.archive.FinishBackup(ctx, *b)
-}
-
-func (j *job) upload(ctx context.Context, name string, write func(io.Writer) error) error {
-	f, err := j.archive.PutBackupFile(ctx, j.backup.ID, name, j.Jobs, write)
-	j.backup.Files = append(j.backup.Files, f)
-	j.parts, j.entries = append(j.parts, archive.Part{Key: f.Key, Entries: j.entries}), 0
-	j.backup.StoredSize += f.Size
-	return err
-}
-
-// entries is the server's tar of one tablespace, positioned at an entry unless err is set.
-type entries struct {
-	*tar.Reader
-	header *tar.Header
-	err    error
-	seen   func(name string)
-}
-
-// next skips what no backup holds. A restore links tablespaces itself, and decides whether it is a standby.
-func (in *entries) next() {
-	for in.header, in.err = in.Next(); in.err == nil; in.header, in.err = in.Next() {
-		in.seen(in.header.Name)
-		if in.header.Typeflag != tar.TypeSymlink && in.header.Name != "standby.signal" {
-			return
-		}
-	}
-}
-
-func (j *job) uploadTablespace(ctx context.Context, oid uint32) (err error) {
-	if err := j.server.nextFile(); err != nil {
-		return err
-	}
-	in := &entries{Reader: tar.NewReader(j.server), seen: func(name string) { j.noteEntry(oid, name) }}
-	in.next()
-	if j.parent != nil {
-		err = j.uploadChanges(ctx, oid, in)
-	} else {
-		err = j.uploadTars(ctx, oid, in)
-	}
-	if err != nil || !errors.Is(in.err, io.EOF) {
-		return cmp.Or(err, in.err)
-	}
-	_, err = io.Copy(io.Discard, j.server)
-	return err
-}
-
-// uploadTars splits the server's tar at file boundaries, so that a restore
-// can extract the parts in parallel.
-func (j *job) uploadTars(ctx context.Context, oid uint32, in *entries) error {
-	for part := 0; part == 0 || in.err == nil; part++ {
-		err := j.upload(ctx, archive.TarName(oid, part), func(w io.Writer) error {
-			out := tar.NewWriter(w)
-			if h := in.header; part == 0 && in.err == nil { // barman takes the directory's mode and owner from this entry
-				top := &tar.Header{Name: "./", Typeflag: tar.TypeDir, Mode: 0o700, Uid: h.Uid, Gid: h.Gid, Uname: h.Uname, Gname: h.Gname, ModTime: h.ModTime}
-				if err := out.WriteHeader(top); err != nil {
-					return err
-				}
-			}
-			for size := int64(0); in.err == nil && (size == 0 || size+in.header.Size <= j.PartSize); in.next() {
-				in.header.Format = tar.FormatUnknown
-				err := out.WriteHeader(in.header)
-				if err == nil {
-					err = j.readEntry(entryOf(oid, in.header), in, func(_ int64, page []byte) error { _, err := out.Write(page); return err })
-				}
-				if err != nil {
-					return err
-				}
-				size += in.header.Size
-			}
-			return out.Close()
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// awaitWAL waits for complete segments, because barman cannot read tails.
-func (j *job) awaitWAL(ctx context.Context) error {
-	j.Progress.Report("waiting for WAL to be archived", 0, 0)
-	ctx, cancel := context.WithTimeoutCause(ctx, j.WALTimeout,
-		fmt.Errorf("WAL up to %s was not archived within %s: check WAL archiving with `holdfast status`", j.backup.EndLSN, j.WALTimeout))
-	defer cancel()
-	needSwitch := j.server.standby && j.SwitchWAL != nil
-	for delay := 20 * time.Millisecond; ; delay = min(delay*5/4, 2*time.Second) {
-		var switchErr error
-		if needSwitch {
-			switchErr = j.SwitchWAL(ctx)
-			needSwitch = switchErr != nil
-		}
-		stored, err := j.walIsStored(ctx)
-		if stored || errors.Is(err, ErrUnrecoverable) {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(context.Cause(ctx), switchErr, err)
-		case <-time.After(delay):
-		}
-	}
-}
-
-// ErrUnrecoverable means that the archive will never have this backup's WAL.
-// Another backup, after a checkpoint on the primary, can succeed.
-var ErrUnrecoverable = errors.New("the backup cannot be recovered")
-
-func (j *job) walIsStored(ctx context.Context) (bool, error) {
-	b := j.backup
-	x, err := j.archive.ListWAL(ctx, j.identity, wal.SegmentAt(b.Timeline, b.BeginLSN, xlog.LSN(b.SegmentSize)))
-	if err != nil || x.LatestTimeline() < b.EndTimeline {
-		return false, err
-	}
-	h, err := j.archive.ReadHistory(ctx, x.LatestTimeline())
-	if err != nil {
-		return false, err
-	}
-	if !b.On(h) {
-		return false, fmt.Errorf("%w: timeline %d in the archive forked off before its end; take another", ErrUnrecoverable, h.Timeline())
-	}
-	w := x.Stream(h)
-	if w.HasSegments(b.BeginLSN, b.EndLSN) {
-		return true, nil
-	}
-	if w.LastArchived().End >= b.EndLSN {
-		return false, fmt.Errorf("%w: the archive lacks WAL between %s and %s; run CHECKPOINT on the primary and take another", ErrUnrecoverable, b.BeginLSN, b.EndLSN)
-	}
-	return false, nil
-}

@@ -1,75 +1,60 @@
 package basebackup
 
 import (
+	"context"
 	"fmt"
-	"maps"
-	"path"
-	"regexp"
 	"slices"
-	"strings"
 
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-// PostgreSQL reports success after it has skipped a symbolic link, or a tablespace whose
-// directory is gone. This file finds out what a backup lacks.
+// A listing skips a symbolic link, and a tablespace whose directory is gone. This file finds out
+// what a backup lacks.
 
-// contentsSQL names each database and tablespace as noteEntry does. A datconnlimit of -2 marks a
-// database that is being dropped.
-const contentsSQL = `SELECT CASE dattablespace WHEN 1663 THEN 0 ELSE dattablespace END || '/' || oid, 'database ' || quote_ident(datname)
-FROM pg_database WHERE datconnlimit <> -2
-UNION ALL SELECT oid::text, 'tablespace ' || quote_ident(spcname) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`
+// catalogEntry is a database or a tablespace.
+type catalogEntry struct{ name, description string }
 
-// contents returns descriptions of what the catalog lists now.
-func (s *session) contents() (map[string]string, error) {
-	results, err := s.conn.Exec(s.ctx, contentsSQL).ReadAll()
+// A datconnlimit of -2 marks a database that is being dropped.
+const catalogSQL = `SELECT dattablespace, oid, datname, 'database ' || quote_ident(datname) FROM pg_database WHERE datconnlimit <> -2
+UNION ALL SELECT oid, 0, spcname, 'tablespace ' || quote_ident(spcname) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`
+
+// catalog returns what the server lists now. The key of a tablespace has no database.
+func (s *session) catalog(ctx context.Context) (map[xlog.Relation]catalogEntry, error) {
+	all := map[xlog.Relation]catalogEntry{}
+	var key xlog.Relation
+	var e catalogEntry
+	rows, _ := s.conn.Query(ctx, catalogSQL) // rows has the error
+	_, err := pgx.ForEachRow(rows, []any{&key.Tablespace, &key.Database, &e.name, &e.description}, func() error {
+		all[key] = e
+		return nil
+	})
 	if err != nil {
-		return nil, err
-	}
-	all := map[string]string{}
-	for _, row := range results[0].Rows {
-		all[string(row[0])] = string(row[1])
+		return nil, fmt.Errorf("list the databases and tablespaces: %w", err)
 	}
 	return all, nil
 }
 
-// noteEntry records a tar entry that shows a tablespace ("OID") or a database in one ("OID/OID").
-func (j *job) noteEntry(tablespace uint32, name string) {
-	oid := fmt.Sprint(tablespace)
-	if rest, ok := strings.CutPrefix(path.Clean(name), "pg_tblspc/"); ok { // an in-place tablespace
-		if oid, _, ok = strings.Cut(rest, "/"); !ok {
-			return
+// checkComplete fails a listing that lacks database files.
+func (s *session) checkComplete(ctx context.Context, l *datafiles.Listing) error {
+	if i := slices.IndexFunc(l.Skipped, postgres.HoldsData); i >= 0 {
+		return fmt.Errorf("a backup does not copy %s, which is a symbolic link or a special file: move the files back into the data directory, or use a tablespace", l.Skipped[i])
+	}
+	now, err := s.catalog(ctx)
+	if err != nil {
+		return err
+	}
+	var lacking []string
+	for key, e := range now {
+		if _, old := s.expected[key]; old && !l.Found[key] {
+			lacking = append(lacking, e.description)
 		}
 	}
-	j.copied[oid] = true
-	if path.Base(name) == "PG_VERSION" {
-		j.copied[oid+"/"+path.Base(path.Dir(name))] = true
+	if len(lacking) > 0 {
+		return fmt.Errorf("the backup found no files of %s: check that its directory exists and is mounted", slices.Max(lacking)) // a tablespace before its databases
 	}
-}
-
-var pathInMessage = regexp.MustCompile(`(\.?/.*?)\s*["»«”']\S*$`)
-
-// quotedPath returns the path in the warning about a skipped file, or else the whole warning.
-func quotedPath(warning string) string {
-	if m := pathInMessage.FindStringSubmatch(warning); m != nil {
-		return strings.TrimPrefix(m[1], "./")
-	}
-	return warning
-}
-
-// checkComplete fails a backup that lacks database files, and records other skipped files.
-func (j *job) checkComplete() error {
-	for _, name := range j.server.skipped {
-		if path.IsAbs(name) || postgres.HoldsData(name) { // only a tablespace has absolute paths
-			return fmt.Errorf("PostgreSQL does not copy %s, which is a symbolic link or a special file: move the files back into the data directory, or use a tablespace", name)
-		}
-	}
-	j.backup.Skipped = j.server.skipped
-	now, err := j.server.contents()
-	for _, id := range slices.Sorted(maps.Keys(now)) {
-		if j.server.expected[id] != "" && !j.copied[id] {
-			return fmt.Errorf("the server sent no files of %s: check that its directory exists and is mounted", now[id])
-		}
-	}
-	return err
+	return nil
 }

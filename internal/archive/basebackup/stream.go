@@ -1,15 +1,9 @@
 package basebackup
 
 import (
-	"archive/tar"
 	"context"
-	"errors"
-	"fmt"
-	"io"
 
-	"github.com/jackc/pgx/v5"
-
-	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -27,62 +21,31 @@ type End struct {
 	LSN xlog.LSN `json:"lsn"`
 }
 
-// Stream takes a base backup that goes to no archive. It calls begin once, and visit for each file
-// and directory. The backup is valid only if Stream returns no error.
-func Stream(ctx context.Context, cfg *pgx.ConnConfig, begin func(Start) error, visit func(pagelist.Entry, io.Reader) error) (end End, err error) {
-	server, err := connect(ctx, cfg)
+// Stream takes a base backup that goes to no archive. It calls begin once, and visit with all pages
+// of each file. The backup is valid only if Stream returns no error.
+func Stream(ctx context.Context, from Server, begin func(Start) error, visit func(datafiles.Piece) error) (End, error) {
+	server, err := connect(ctx, from)
 	if err != nil {
-		return end, fmt.Errorf("connect for a base backup: %w", err)
+		return End{}, err
 	}
 	defer server.close()
-	start := Start{SegmentSize: server.segmentSize}
-	if start.LSN, start.Timeline, err = server.start("holdfast repair", true); err != nil {
-		return end, err
+	if err := server.start(ctx, "holdfast repair", true); err != nil {
+		return End{}, err
 	}
-	spaces, size, err := server.tablespaces()
+	listing, err := server.dir.List()
 	if err != nil {
-		return end, err
+		return End{}, err
 	}
-	for _, t := range spaces {
-		if t.OID != 0 {
-			start.Tablespaces = append(start.Tablespaces, t.OID)
-		}
+	start := Start{LSN: server.begin.LSN, Timeline: server.begin.Timeline, SegmentSize: server.segmentSize, Size: listing.Size}
+	for _, t := range listing.Tablespaces {
+		start.Tablespaces = append(start.Tablespaces, t.OID)
 	}
-	start.Size = size
 	if err := begin(start); err != nil {
-		return end, err
+		return End{}, err
 	}
-	j := &job{server: server, copied: map[string]bool{}}
-	for _, t := range spaces {
-		if err := j.streamTablespace(t.OID, visit); err != nil {
-			return end, err
-		}
+	reader := &datafiles.Reader{Jobs: 1}
+	if err := server.read(ctx, reader, listing, visit); err != nil {
+		return End{}, err
 	}
-	if err := server.nextFile(); err != nil { // the manifest
-		return end, err
-	}
-	if _, err := io.Copy(io.Discard, server); err != nil {
-		return end, err
-	}
-	if end.LSN, _, err = server.finish(); err != nil {
-		return end, err
-	}
-	return end, j.checkComplete()
-}
-
-func (j *job) streamTablespace(oid uint32, visit func(pagelist.Entry, io.Reader) error) error {
-	if err := j.server.nextFile(); err != nil {
-		return err
-	}
-	in := &entries{Reader: tar.NewReader(j.server), seen: func(name string) { j.noteEntry(oid, name) }}
-	for in.next(); in.err == nil; in.next() {
-		if err := visit(entryOf(oid, in.header), in); err != nil {
-			return err
-		}
-	}
-	if !errors.Is(in.err, io.EOF) {
-		return in.err
-	}
-	_, err := io.Copy(io.Discard, j.server)
-	return err
+	return End{LSN: server.end.LSN}, server.checkBadPages(ctx, reader.BadPages(), nil)
 }

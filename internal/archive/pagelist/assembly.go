@@ -8,7 +8,7 @@ import (
 
 // Assembly puts a backup together from its chain, newest first. The newest stream defines the
 // files, and each page comes from the newest stream that has it, so none is written twice. It
-// takes one bit per page. It is safe for concurrent use.
+// takes one bit per page of the files that are partly written. It is safe for concurrent use.
 type Assembly struct {
 	mu    sync.Mutex
 	files map[Path]*File
@@ -21,7 +21,7 @@ type File struct {
 	First int64 // the number of pages in the files that were added before it
 
 	mu      sync.Mutex
-	have    []uint64 // a bit per page
+	have    []uint64 // a bit per page; nil while the file has no page or all
 	missing int64
 }
 
@@ -34,7 +34,7 @@ func (a *Assembly) Add(e Entry) (*File, error) {
 	} else if a.files == nil {
 		a.files = map[Path]*File{}
 	}
-	f := &File{Entry: e, First: a.pages, have: make([]uint64, (e.Pages()+63)/64), missing: e.Pages()}
+	f := &File{Entry: e, First: a.pages, missing: e.Pages()}
 	a.files[e.Path], a.pages = f, a.pages+e.Pages()
 	return f, nil
 }
@@ -69,10 +69,26 @@ func (f *File) Complete() bool {
 func (f *File) Keep(n int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.have[n/64]&(1<<(n%64)) == 0 {
-		f.have[n/64] |= 1 << (n % 64)
-		f.missing--
+	if f.lacks(n) {
+		f.mark(n)
 	}
+}
+
+func (f *File) lacks(n int64) bool {
+	return n < f.Pages() && f.missing > 0 && (f.have == nil || f.have[n/64]&(1<<(n%64)) == 0)
+}
+
+// mark records a page that the file lacked.
+func (f *File) mark(n int64) {
+	f.missing--
+	if f.missing == 0 {
+		f.have = nil
+		return
+	}
+	if f.have == nil {
+		f.have = make([]uint64, (f.Pages()+63)/64)
+	}
+	f.have[n/64] |= 1 << (n % 64)
 }
 
 // Fill writes those pages that the file still lacks, each at its place in w. It joins neighbours
@@ -97,7 +113,7 @@ func (f *File) Fill(w io.WriterAt, k Kind, next Source, buf []byte, wrote func(b
 			return flush()
 		case err != nil:
 			return err
-		case n >= f.Pages() || f.have[n/64]&(1<<(n%64)) != 0:
+		case !f.lacks(n):
 			continue
 		case len(data) != k.length(f.Entry, n):
 			return invalid("page %d of %s has another length", n, f.Name)
@@ -107,8 +123,8 @@ func (f *File) Fill(w io.WriterAt, k Kind, next Source, buf []byte, wrote func(b
 			}
 			offset = n * k.width()
 		}
-		pending, f.missing = append(pending, data...), f.missing-1
-		f.have[n/64] |= 1 << (n % 64)
+		pending = append(pending, data...)
+		f.mark(n)
 	}
 	return flush()
 }

@@ -75,11 +75,19 @@ func (t *Table) Add(stream io.Reader) error {
 // Check fails unless the table has the hash of every page.
 func (t *Table) Check() error { return t.files.Check() }
 
-// Hashes returns a function that gives the hashes of a file's pages in order, and then nil. It is
-// valid until the next call.
+// Size returns the size of a file, or 0 if the backup lacks it.
+func (t *Table) Size(p Path) int64 {
+	if f := t.files.File(p); f != nil {
+		return f.Size
+	}
+	return 0
+}
+
+// Hashes returns a function that gives the hashes of a file's pages in order, and then nil. It gives
+// none unless the table has them all, and is valid until the next call.
 func (t *Table) Hashes(p Path) func() ([]byte, error) {
 	var first, left int64
-	if f := t.files.File(p); f != nil {
+	if f := t.files.File(p); f != nil && f.Complete() {
 		first, left = f.First, f.Pages()
 	}
 	t.reader.Reset(io.NewSectionReader(t.spool, first*HashSize, left*HashSize))

@@ -5,15 +5,14 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 )
 
@@ -63,10 +62,10 @@ func text(err error) string {
 
 // Source is a server from which others repair their data directories.
 type Source struct {
-	Server       func(context.Context) (*pgx.ConnConfig, error) // see basebackup.Options
-	ScratchDir   string                                         // for the digests, 0.2 % of the other directory's size
-	CheckScratch func(bytes int64) error                        // may refuse that space
-	Check        func() error                                   // tells a probe what would make the backup fail
+	Server       func(context.Context) (basebackup.Server, error)
+	ScratchDir   string                  // for the digests, 0.2 % of the other directory's size
+	CheckScratch func(bytes int64) error // may refuse that space
+	Check        func() error            // tells a probe what would make the backup fail
 }
 
 // Serve answers one request. It reads all of it before it writes. Errors also go to the other side.
@@ -109,7 +108,7 @@ func (s Source) send(ctx context.Context, in *bufio.Reader, x *sender) (end base
 		return end, err
 	}
 	x.splitter = newSplitter(req.Key)
-	return basebackup.Stream(ctx, server, x.begin, x.entry)
+	return basebackup.Stream(ctx, server, x.begin, x.piece)
 }
 
 // sender turns a base backup into changes.
@@ -119,7 +118,9 @@ type sender struct {
 	splitter *splitter
 	changes  *pagelist.Writer // nil until the greeting is sent
 	flushed  time.Time
-	page     [pageSize]byte
+
+	file       *datafiles.File // that is being sent
+	nextDigest func() ([]byte, error)
 }
 
 func (x *sender) begin(start basebackup.Start) error {
@@ -128,31 +129,31 @@ func (x *sender) begin(start basebackup.Start) error {
 	return cmp.Or(err, x.out.Flush())
 }
 
-func (x *sender) entry(e pagelist.Entry, contents io.Reader) error {
-	x.changes.Begin(e)
-	if e.Dir {
-		return nil
+func (x *sender) piece(p datafiles.Piece) error {
+	if p.File != x.file {
+		x.file, x.nextDigest = p.File, x.theirs.Hashes(p.File.Path)
+		x.changes.Begin(p.File.Entry)
 	}
-	nextDigest := x.theirs.Hashes(e.Path)
-	for next := pagelist.Split(contents, e.Size, x.page[:]); ; {
-		n, page, err := next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		theirs, digestErr := nextDigest()
-		if err = cmp.Or(err, digestErr); err != nil {
-			return err
-		}
-		// An empty change shows the progress through a file that matches.
-		due := n%64 == 0 && time.Since(x.flushed) > flushEvery
-		if change := x.splitter.change(page, theirs); change != nil || due {
-			err = x.changes.Page(n, change)
-		}
-		if due {
-			err, x.flushed = cmp.Or(err, x.changes.Flush(), x.out.Flush()), time.Now()
-		}
-		if err != nil {
+	for i := range p.Pages() {
+		if err := x.page(p.First+int64(i), p.Page(i)); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+func (x *sender) page(n int64, page []byte) error {
+	theirs, err := x.nextDigest()
+	if err != nil {
+		return err
+	}
+	// An empty change shows the progress through a file that matches.
+	due := n%64 == 0 && time.Since(x.flushed) > flushEvery
+	if change := x.splitter.change(page, theirs); change != nil || due {
+		err = x.changes.Page(n, change)
+	}
+	if due {
+		err, x.flushed = cmp.Or(err, x.changes.Flush(), x.out.Flush()), time.Now()
+	}
+	return err
 }

@@ -185,7 +185,7 @@ func TestSeedAndDisasterRecovery(t *testing.T) {
 		}
 	}
 	join("d", ",reader", "seeded the data directory from the archive")
-	tar := filepath.Join(dir, clustertest.Name, "base", id, "data.tar.gz")
+	tar := filepath.Join(dir, clustertest.Name, "base", id, "data.tar.zst")
 	c.must(os.Rename(tar, filepath.Join(dir, "hidden")))
 	join("e", "", "cloning the primary instead")
 	c.must(os.Rename(filepath.Join(dir, "hidden"), tar))

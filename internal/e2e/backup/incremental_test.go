@@ -81,7 +81,7 @@ func TestChainOnACluster(t *testing.T) {
 	c.awaitTrue(n, "SELECT pg_last_wal_replay_lsn() > '"+c.Primary().Exec("postgres", "SELECT pg_current_wal_lsn()")+"'")
 	c.wantText(c.log(n), "seeded the data directory from the archive")
 
-	c.must(os.Remove(filepath.Join(dir, clustertest.Name, "base", full, "data.tar.gz")))
+	c.must(os.Remove(filepath.Join(dir, clustertest.Name, "base", full, "data.tar.zst")))
 	repaired := c.awaitBackupAfter(second.ID).Archive.LastBackupID
 	c.awaitNoAlarm()
 	if strings.HasSuffix(repaired, "I") {

@@ -344,9 +344,9 @@ func TestSettingsAndLostObjects(t *testing.T) {
 	c.checkPromise("SELECT current_setting('work_mem') = '77MB'")
 
 	id := c.awaitNoAlarm().Archive.LastBackupID
-	c.must(os.Truncate(c.path("base/"+id+"/data.tar.gz"), 1000))
+	c.must(os.Truncate(c.path("base/"+id+"/data.tar.zst"), 1000))
 	c.awaitBackupAfter(id)
-	c.wantText(c.log(primary), "archive-unrestorable", "data.tar.gz is corrupt")
+	c.wantText(c.log(primary), "archive-unrestorable", "data.tar.zst is corrupt")
 	c.checkPromise()
 }
 
@@ -387,7 +387,7 @@ func TestThrottledBucket(t *testing.T) {
 		tars = new(int)
 		store.Change(func(b *s3test.Behaviour) {
 			b.SlowDown = func(r *http.Request) bool {
-				if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, "/data.tar.gz") {
+				if r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, "/data.tar.zst") {
 					*tars++
 				} else if *tars > 0 && until.IsZero() && r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/wals/") {
 					until = time.Now().Add(15 * time.Second)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
@@ -117,7 +118,8 @@ func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*ar
 }
 
 func (s *Service) baseBackup(ctx context.Context, c *settings, req Request, progress archive.ProgressFunc) (*archive.Backup, error) {
-	o := backupOrder{Owner: s.Owner, Member: string(s.Self), Incremental: req.Incremental}
+	o := backupOrder{Owner: s.Owner, Member: string(s.Self), Incarnation: uint64(s.State().Postgres.Incarnation),
+		Incremental: req.Incremental, Repaired: req.Repaired, Gzip: c.Compression == config.Gzip}
 	if len(c.AgeRecipients) > 0 {
 		o.Secret = s.hashSecret()
 	}

@@ -43,6 +43,7 @@ type Request struct {
 	Ticket string       `json:"ticket,omitempty"`
 	// Incremental applies to OpCreate and OpBackup. Earlier versions ignore it and take a full backup.
 	Incremental bool `json:"incremental,omitempty"`
+	Repaired    bool `json:"repaired,omitempty"` // for OpBackup; see basebackup.Options
 
 	URL        string   `json:"url,omitempty"`            // the primary's archive
 	Stored     xlog.LSN `json:"stored_lsn,omitempty"`     // how far it reaches

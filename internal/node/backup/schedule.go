@@ -40,6 +40,7 @@ type scheduler struct {
 
 	distrusted map[string]cluster.NodeID // see noteFailedBackups
 	lastBy     cluster.NodeID            // took the newest backup
+	lastBegan  time.Time                 // likewise
 	damaged    []cluster.NodeID
 
 	newestSuspect bool
@@ -174,7 +175,7 @@ func (sc *scheduler) load(ctx context.Context) {
 	sum, newest, latest := summarize(c)
 	if sum.Backups > 0 {
 		sum.NextBackup, sc.nextFull = nextBackups(sc.settings.policy, newest.BeginTime, newest.Full().BeginTime)
-		sc.lastBy = cluster.NodeID(basebackup.MemberOf(newest))
+		sc.lastBy, sc.lastBegan = cluster.NodeID(basebackup.MemberOf(newest)), newest.BeginTime
 	}
 	sc.report(alarm.BackupIncomplete, skippedError(sum.LastBackupID, newest.Skipped))
 	sc.noteLoss(catalogLoss(listed, was, sum, c, pruned), false)
@@ -217,6 +218,7 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	sc.noteProgress(alarm.BackupFailed)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, true) // puts back what the backup needs; the backup reports what is still wrong
 	req := Request{Op: OpBackup, Incremental: incremental && !sc.needsFullBackup()}
+	req.Repaired = req.Incremental && sc.hadDamageSince(ctx, sc.lastBegan)
 	// A standby's backup starts at the last checkpoint, which must be inside the archive.
 	err := sc.service.withConn(ctx, func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
@@ -239,6 +241,9 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		return Response{Error: err.Error()}
 	}
 	sc.service.Log.Info("base backup finished", "backup", out.Backup.ID, "node", out.Node, "stored_mb", out.Backup.StoredSize>>20)
+	if b := out.Backup; b.ComparedBecause != "" {
+		sc.service.Log.Info("the incremental backup read the whole database", "backup", b.ID, "reason", b.ComparedBecause)
+	}
 	if b := out.Backup; incremental && !b.Incremental() {
 		if !req.Incremental {
 			b.FullBecause = "there is no sound backup to build on"

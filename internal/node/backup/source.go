@@ -6,11 +6,13 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
+	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
 
@@ -19,7 +21,7 @@ func (sc *scheduler) workers() []cluster.NodeID {
 	s := sc.service
 	state := s.State()
 	nodes := standbys(state)
-	if i := slices.Index(nodes, sc.lastBy); i > 0 { // members' pages differ in hint bits, which an increment would store
+	if i := slices.Index(nodes, sc.lastBy); i > 0 { // members' pages differ in hint bits, which a comparison would store
 		nodes[0], nodes[i] = nodes[i], nodes[0]
 	}
 	nodes = append(nodes, s.Self)
@@ -115,8 +117,18 @@ func (sc *scheduler) mayHoldDamage() bool {
 	return sc.newestSuspect && !sc.service.Damaged(sc.workers()[0])
 }
 
-// suggestsDamage reports whether Postgres failed a backup on one of its files.
+// hadDamageSince reports whether any member has had, or may have had, a damaged page since a time.
+func (sc *scheduler) hadDamageSince(ctx context.Context, since time.Time) bool {
+	for _, doubt := range sc.service.Doubts(ctx) {
+		if doubt.Overlaps(since, time.Now()) {
+			return true
+		}
+	}
+	return false
+}
+
+// suggestsDamage reports whether a backup failed on one of the server's files.
 func suggestsDamage(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (strings.HasPrefix(e.Code, "XX") || strings.HasPrefix(e.Code, "58"))
+	return errors.Is(err, datafiles.ErrDamaged) || ok && (strings.HasPrefix(e.Code, "XX") || strings.HasPrefix(e.Code, "58"))
 }

@@ -47,7 +47,9 @@ type backupOrder struct {
 	Socket, User, Database string
 	Major                  int
 	Owner, Member          string
-	Incremental            bool
+	Incarnation            uint64
+	Incremental, Repaired  bool
+	Gzip                   bool
 	Secret                 []byte
 }
 
@@ -231,10 +233,15 @@ func (w *worker) backUp(ctx context.Context, a *archive.Archive) (*archive.Backu
 	if err != nil {
 		return nil, fmt.Errorf("prepare the backup's connection: %w", err)
 	}
+	asPostgres, err := readerAs(w.OSUser)
+	if err != nil {
+		return nil, fmt.Errorf("prepare to read the data directory: %w", err)
+	}
 	host := &Service{Options: Options{DataDir: w.DataDir, InPod: w.InPod}}
 	b, err := basebackup.Create(ctx, a, basebackup.Options{
-		Server: server, SwitchWAL: w.switchWAL, Owner: w.Backup.Owner, Member: w.Backup.Member, Jobs: jobCPUs(), Progress: w.progress,
-		Incremental: w.Backup.Incremental, Secret: w.Backup.Secret, ScratchDir: w.ScratchDir,
+		Server: basebackup.Server{Login: server, As: asPostgres}, SwitchWAL: w.switchWAL,
+		Owner: w.Backup.Owner, Member: w.Backup.Member, Incarnation: w.Backup.Incarnation, Gzip: w.Backup.Gzip, Jobs: jobCPUs(), Progress: w.progress,
+		Incremental: w.Backup.Incremental, Repaired: w.Backup.Repaired, Secret: w.Backup.Secret, ScratchDir: w.ScratchDir,
 		Zeroed: func(file string, block int64) { w.send(report{Zeroed: &zeroedPage{file, block}}) },
 		CheckScratch: func(bytes int64) error {
 			if err := host.checkScratchSpace(w.ScratchDir, bytes); host.scratchIsShared(w.ScratchDir) && errors.Is(err, restore.ErrNoSpace) {

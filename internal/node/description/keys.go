@@ -33,7 +33,7 @@ var treatments = byKey(map[treatment]string{
 		replay.max_delay replay.throttle_commits page_check.every page_check.rate
 		notify.format notify.repeat notify.email.server notify.email.tls notify.email.from notify.email.to notify.email.user
 		archive.age_recipients archive.interval archive.check_every archive.backup_every archive.full_every archive.backup_at
-		archive.verify_every archive.verify_dir archive.keep archive.keep_for archive.copy_to.interval`,
+		archive.compression archive.verify_every archive.verify_dir archive.keep archive.keep_for archive.copy_to.interval`,
 	present: `postgres.tls.cert postgres.tls.key postgres.tls.ca http.token notify.email.password_file
 		archive.url archive.age_identity_file archive.copy_to.url`,
 	command: `hooks.on_role_change notify.command`,

@@ -11,8 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
@@ -62,13 +60,13 @@ func (rb *Rebuilder) ServeRepair(ctx context.Context, request io.Reader, respons
 			}
 			return checkScratch(diskspace.TreeSize(filepath.Join(rb.DataDir, "base")) / pagelist.PageSize * pagelist.HashSize)
 		},
-		Server: func(ctx context.Context) (*pgx.ConnConfig, error) {
+		Server: func(ctx context.Context) (basebackup.Server, error) {
 			c, err := rb.sessions.Connect(ctx)
 			if err != nil {
-				return nil, err
+				return basebackup.Server{}, err
 			}
 			defer session.Close(c)
-			return c.Config(), nil
+			return basebackup.Server{Login: c.Config(), As: rb.User.As}, nil
 		},
 	}.Serve(ctx, request, response)
 }
