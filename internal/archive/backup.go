@@ -104,8 +104,11 @@ func TarName(oid uint32, n int) string {
 // PagesName returns the name of an incremental backup's nth page list, counted from 0.
 func PagesName(n int) string { return fmt.Sprintf("data_%04d.pages", n) }
 
-// IsPages reports whether f is a page list.
-func (f File) IsPages() bool { return strings.HasSuffix(f.Name(), ".pages") }
+// HoldsData reports whether f is a tar or a page list.
+func (f File) HoldsData() bool {
+	_, isTar := f.Tar()
+	return isTar || strings.HasSuffix(f.Name(), ".pages")
+}
 
 func validID(id string) bool {
 	_, err := time.Parse(idFormat, strings.TrimSuffix(id, incrementalSuffix))

@@ -13,20 +13,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/archive/extract"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
 )
 
-// A delta restore repairs an existing data directory. It compares the pages with the backup's page
-// hashes, and downloads only the objects that have a differing one. Without hashes it downloads
-// everything, and still writes only what differs.
+// A delta restore repairs an existing data directory. This file decides whether it may, and keeps
+// the directory from starting until it is done.
 
 // DeltaResult says how much work a delta restore did, without the WAL.
 type DeltaResult struct {
@@ -36,14 +31,7 @@ type DeltaResult struct {
 }
 
 // extractDelta leaves the directory equal to the backup, and blocked.
-func (j *job) extractDelta(ctx context.Context) (err error) {
-	if err := j.claimExisting(ctx); err != nil {
-		return err
-	}
-	roots := map[uint32]*os.Root{}
-	for oid, d := range j.dirs {
-		roots[oid] = d.Root
-	}
+func (j *job) extractDelta(ctx context.Context) error {
 	j.changed = true
 	if err := repair.Block(j.data); err != nil {
 		return err
@@ -51,113 +39,15 @@ func (j *job) extractDelta(ctx context.Context) (err error) {
 	if err := j.releaseLinks(); err != nil {
 		return err
 	}
-	if j.repair, err = repair.Begin(ctx, roots, workDir); err != nil {
-		return err
-	}
-	j.result.Delta = &DeltaResult{Size: j.backup.Size}
-	c := &comparison{job: j, missing: &pagelist.Assembly{}, needed: map[string]bool{}}
-	switch err = c.run(ctx); {
-	case err == nil:
-		err = j.applyChain(ctx, c.missing, func(f archive.File) bool { return c.needed[f.Key] }, j.backup.Size-c.matched.Load())
-	case !errors.Is(err, archive.ErrNoHashes):
-	default:
-		j.note("The whole backup was downloaded: %v.", err)
-		if j.repair, err = repair.Begin(ctx, roots, workDir); err == nil { // forget what the hashes listed
-			err = j.extractAll(ctx)
-		}
-	}
+	d, err := extract.Over(ctx, j.extraction(), workDir)
 	if err != nil {
 		return err
 	}
-	j.result.Delta.Written, j.result.Delta.Downloaded = j.repair.Written(), j.downloaded.Load()
-	return j.repair.Prune(ctx)
-}
-
-// comparison finds the pages that differ from the backup's hashes.
-type comparison struct {
-	*job
-	listed  pagelist.Assembly  // has the pages whose newest hash has been read
-	missing *pagelist.Assembly // has those that match
-	key     archive.HashKey
-	group   *errgroup.Group
-
-	compared, matched atomic.Int64
-	mu                sync.Mutex
-	needed            map[string]bool // by key, the objects that have a page that differs
-}
-
-func (c *comparison) run(ctx context.Context) (err error) {
-	if c.key, err = c.archive.ReadHashKey(ctx, c.backup); err != nil {
-		return err
+	if d.NoHashes != nil {
+		j.note("The whole backup was downloaded: %v.", d.NoHashes)
 	}
-	c.group = &errgroup.Group{}
-	c.group.SetLimit(c.jobs())
-	for i, b := range c.backup.Chain() {
-		err = c.archive.WalkHashes(ctx, b, func(object string, e pagelist.Entry, hashes pagelist.Source) error {
-			if i == 0 {
-				if err := c.define(e); err != nil {
-					return err
-				}
-			}
-			if f := c.listed.File(e.Path); f != nil && !e.Dir {
-				return f.Fill(hashWriter{c, object, f.Entry}, pagelist.Hashes, hashes, make([]byte, 512*pagelist.HashSize), func(int) {})
-			}
-			return nil
-		})
-		if err != nil {
-			break
-		}
-	}
-	if err = cmp.Or(c.group.Wait(), err); err != nil {
-		return err
-	}
-	if err := c.listed.Check(); err != nil {
-		return fmt.Errorf("%w: %w", archive.ErrNoHashes, err)
-	}
-	return c.repair.Prune(ctx) // first, to make room
-}
-
-func (c *comparison) define(e pagelist.Entry) error {
-	if c.repair.Ignores(e.Path) {
-		return nil
-	}
-	if _, err := c.repair.Place(e); err != nil || e.Dir {
-		return err
-	}
-	_, listedErr := c.listed.Add(e)
-	_, err := c.missing.Add(e)
-	return cmp.Or(listedErr, err)
-}
-
-// hashWriter takes runs of a file's hashes, and compares the pages in the background.
-type hashWriter struct {
-	*comparison
-	object string
-	entry  pagelist.Entry
-}
-
-func (w hashWriter) WriteAt(hashes []byte, offset int64) (int, error) {
-	hashes = bytes.Clone(hashes)
-	w.group.Go(func() error {
-		file, hasher, n := w.repair.Open(w.entry.Path), pagelist.NewHasher(w.key), offset/pagelist.HashSize
-		state, differs, done := w.missing.File(w.entry.Path), false, int64(0)
-		for hash := range slices.Chunk(hashes, pagelist.HashSize) {
-			length := w.entry.PageLength(n)
-			if page := file.Page(n, length); page != nil && bytes.Equal(hasher.Hash(page), hash) {
-				state.Keep(n)
-				w.matched.Add(int64(length))
-			} else {
-				differs = true
-			}
-			n, done = n+1, done+int64(length)
-		}
-		w.Progress.Report("comparing the files with the backup", w.compared.Add(done), w.backup.Size)
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.needed[w.object] = w.needed[w.object] || differs
-		return file.Close()
-	})
-	return len(hashes), nil
+	j.repair, j.result.Delta = d.Dir, &DeltaResult{Size: j.backup.Size, Written: d.Dir.Written(), Downloaded: d.Downloaded}
+	return nil
 }
 
 // claimExisting checks that the directory may be overwritten, and takes it and the tablespaces.
@@ -166,7 +56,7 @@ func (j *job) claimExisting(ctx context.Context) error {
 		return err
 	}
 	for _, b := range j.backup.Chain() { // a missing key must not cost the user the directory
-		if i := slices.IndexFunc(b.Files, isData); i >= 0 {
+		if i := slices.IndexFunc(b.Files, archive.File.HoldsData); i >= 0 {
 			if err := j.archive.Read(ctx, b.Files[i], func(io.Reader) error { return errOpened }); !errors.Is(err, errOpened) {
 				return err
 			}
@@ -190,11 +80,6 @@ func (j *job) claimExisting(ctx context.Context) error {
 }
 
 var errOpened = errors.New("the object opens")
-
-func isData(f archive.File) bool {
-	_, isTar := f.Tar()
-	return isTar || f.IsPages()
-}
 
 func exists(path ...string) bool {
 	_, err := os.Lstat(filepath.Join(path...))

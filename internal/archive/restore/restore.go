@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -40,7 +39,7 @@ type Options struct {
 
 	BinDir   string // default: found by the backup's major version
 	OSUser   string // who owns the result when root restores; default postgres
-	Jobs     int    // tars extracted in parallel; default: the CPUs, from 2 to 8
+	Jobs     int    // objects extracted in parallel; default: the CPUs, from 2 to 8
 	Progress archive.ProgressFunc
 	Wait     time.Duration // for a bucket that is down; see ProgressFunc.WaitOutOutages
 
@@ -75,7 +74,9 @@ type Result struct {
 // Run only reads the archive. After an error the target is as it was before, or
 // with o.Delta does not start. The caller must have Result.Losses accepted.
 func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
-	r, err := execute(ctx, a, o, (*job).recover)
+	r, err := execute(ctx, a, o, func(j *job) []step {
+		return []step{j.claim, j.extract, j.completeDirs, j.recover, j.commit}
+	})
 	offerEarlierBackup(ctx, a, o, err)
 	return r, err
 }
@@ -85,10 +86,25 @@ func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 // since. The standby must stream from Result.EndLSN on. o.Target is ignored.
 func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	o.Target = Target{}
-	return execute(ctx, a, o, (*job).fillWAL)
+	return execute(ctx, a, o, func(j *job) []step {
+		return []step{j.claim, j.extract, j.completeDirs, j.fillWAL, j.commit}
+	})
 }
 
-func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*job, context.Context) error) (Result, error) {
+// step is one part of a restore.
+type step func(context.Context) error
+
+func run(ctx context.Context, steps ...step) error {
+	for _, s := range steps {
+		if err := s(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// execute plans a restore and takes its steps. If one fails, it cleans up.
+func execute(ctx context.Context, a *archive.Archive, o Options, steps func(*job) []step) (Result, error) {
 	unusable := checkEmpty(o.Dir)
 	o.Delta = o.Delta && errors.Is(unusable, ErrNotEmpty)
 	if o.Delta {
@@ -103,27 +119,8 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		return Result{}, err
 	}
 	defer j.close()
-	if next, err := a.Successor(ctx); err != nil {
-		j.warn("%v", err)
-	} else if next != "" && o.Target == (Target{}) {
-		j.warn("this archive ends at a major upgrade, and later commits are in %s", next)
-	}
-	if q, _ := a.ReadQuestion(ctx); q.Refused && !q.Answered {
-		const text = "since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url."
-		if o.Target == (Target{}) {
-			j.lose(OtherHistory, text)
-		} else {
-			j.warn(text)
-		}
-	}
-	if err = j.extract(ctx); err == nil {
-		err = finish(j, ctx)
-	} else if archive.IsDamage(err) {
-		err = &BackupError{Backup: j.backup.ID, Err: err}
-	}
-	if err == nil {
-		err = j.commit(ctx)
-	}
+	j.warnOfLaterCommits(ctx)
+	err = run(ctx, steps(j)...)
 	if errors.Is(err, syscall.ENOSPC) {
 		err = fmt.Errorf("the disk of %s is full: free some space or choose another directory (%w)", j.Dir, err)
 	}
@@ -133,6 +130,24 @@ func execute(ctx context.Context, a *archive.Archive, o Options, finish func(*jo
 		return Result{}, errors.Join(err, j.rollBack())
 	}
 	return j.result, nil
+}
+
+// warnOfLaterCommits looks for signs that the cluster went on elsewhere.
+func (j *job) warnOfLaterCommits(ctx context.Context) {
+	toLatest := j.Target == (Target{})
+	if next, err := j.archive.Successor(ctx); err != nil {
+		j.warn("%v", err)
+	} else if next != "" && toLatest {
+		j.warn("this archive ends at a major upgrade, and later commits are in %s", next)
+	}
+	if q, _ := j.archive.ReadQuestion(ctx); q.Refused && !q.Answered {
+		const text = "since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url."
+		if toLatest {
+			j.lose(OtherHistory, text)
+		} else {
+			j.warn(text)
+		}
+	}
 }
 
 // planJob lists the archive from the backup that the restore most likely needs. It lists the rest
@@ -192,7 +207,6 @@ type job struct {
 	result Result
 
 	hasUnlogged bool
-	downloaded  atomic.Int64 // of the backup
 
 	// Set by a delta restore.
 	repair  *repair.Dir

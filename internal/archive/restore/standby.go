@@ -49,11 +49,8 @@ func Locate(ctx context.Context, a *archive.Archive, o Options) (Location, error
 // choice. o.Tablespaces may name tablespaces that the backup lacks.
 func Standby(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 	o.staysInRecovery = true
-	r, err := execute(ctx, a, o, func(j *job, ctx context.Context) error {
-		if err := j.stopAtRecord(ctx); err != nil {
-			return err
-		}
-		return j.recover(ctx)
+	r, err := execute(ctx, a, o, func(j *job) []step {
+		return []step{j.stopAtRecord, j.claim, j.extract, j.completeDirs, j.recover, j.commit}
 	})
 	offerEarlierBackup(ctx, a, o, err)
 	return r, err

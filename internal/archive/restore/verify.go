@@ -183,13 +183,8 @@ func (v *verifier) trialRestore(ctx context.Context, b archive.Backup) (err erro
 	}
 	defer j.close()
 	defer func() { err = errors.Join(err, j.rollBack()) }()
-	if err := j.extract(ctx); err != nil {
-		return err
-	}
-	if err := v.verifyBackup(ctx, j); err != nil {
-		return err
-	}
-	if err := j.recover(ctx); err != nil {
+	verifyBackup := func(ctx context.Context) error { return v.verifyBackup(ctx, j) }
+	if err := run(ctx, j.claim, j.extract, j.completeDirs, verifyBackup, j.recover); err != nil {
 		return err
 	}
 	v.pass("replay")

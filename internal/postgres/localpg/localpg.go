@@ -93,6 +93,14 @@ func (in Install) Chown(root *os.Root, name string) error {
 	return root.Lchown(name, int(in.credential.Uid), int(in.credential.Gid))
 }
 
+// ChownFile is Chown for an open file.
+func (in Install) ChownFile(f *os.File) error {
+	if in.credential == nil {
+		return nil
+	}
+	return f.Chown(int(in.credential.Uid), int(in.credential.Gid))
+}
+
 // CanWrite reports whether the user can reach dir and write to it.
 func (in Install) CanWrite(ctx context.Context, dir string) bool {
 	return runCommand(in.Command(ctx, "/", "/bin/sh", "-c", `test -w "$0"`, dir)) == nil
