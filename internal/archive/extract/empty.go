@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
+	"github.com/holdfast-db/holdfast/internal/sys/uncached"
 )
 
 // emptyDirs is a target without files of its own.
@@ -81,8 +82,7 @@ type newFile struct {
 	dirs *emptyDirs
 	path pagelist.Path
 	file *os.File
-
-	unsent int64 // bytes written since the last startWriteback
+	out  uncached.Writer
 }
 
 func (f *newFile) open(flags int) error {
@@ -94,11 +94,9 @@ func (f *newFile) open(flags int) error {
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		pathErr.Path = f.path.Name
 	}
+	f.out = uncached.Writer{File: f.file}
 	return err
 }
-
-// writebackEvery keeps the disk busy while the CPUs decompress, so that little is left for the final flush.
-const writebackEvery = 8 << 20
 
 func (f *newFile) WriteAt(p []byte, offset int64) (int, error) {
 	if f.file == nil {
@@ -106,21 +104,15 @@ func (f *newFile) WriteAt(p []byte, offset int64) (int, error) {
 			return 0, err
 		}
 	}
-	n, err := f.file.WriteAt(p, offset)
-	f.unsent += int64(n)
-	if f.unsent >= writebackEvery {
-		startWriteback(f.file)
-		f.unsent = 0
-	}
-	return n, err
+	return f.out.WriteAt(p, offset)
 }
 
 func (f *newFile) finish(complete bool) error {
 	if f.file == nil {
 		return nil
 	}
-	if complete && f.unsent > 0 {
-		startWriteback(f.file)
+	if complete { // so that little is left for the final flush
+		uncached.StartWriteback(f.file)
 	}
 	return f.file.Close()
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
+	"github.com/holdfast-db/holdfast/internal/sys/uncached"
 )
 
 // Options says what to extract, and where. Nothing is written outside Roots.
@@ -126,7 +127,7 @@ func (x *extraction) decoders(objects int) int {
 }
 
 func (x *extraction) readObject(ctx context.Context, f archive.File, defines bool, decoders int) error {
-	o := &object{extraction: x, defines: defines, buf: make([]byte, 512<<10)}
+	o := &object{extraction: x, defines: defines, buf: uncached.Buffer(2 << 20)}
 	err := x.Archive.ReadParallel(ctx, f, decoders, func(r io.Reader) error {
 		if oid, isTar := f.Tar(); isTar {
 			return o.readTar(oid, r)

@@ -23,3 +23,17 @@ func Open(path string) (*os.File, error) {
 		}
 	}
 }
+
+func setDirect(f *os.File, on bool) error {
+	flags := 0
+	if on {
+		flags = unix.O_DIRECT
+	}
+	_, err := unix.FcntlInt(f.Fd(), unix.F_SETFL, flags)
+	return err
+}
+
+// StartWriteback does not wait, and promises nothing. A later flush reports any error.
+func StartWriteback(f *os.File) {
+	_ = unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE)
+}

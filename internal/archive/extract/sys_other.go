@@ -1,7 +1,0 @@
-//go:build !linux
-
-package extract
-
-import "os"
-
-func startWriteback(*os.File) {}
