@@ -109,56 +109,6 @@ func benchServer(b *testing.B) (p *server, gateway *s3test.Server, newArchive fu
 	}, rows
 }
 
-// BenchmarkIncremental takes a full backup with holdfast and with pgBackRest's block increments.
-// Each round then updates 1 % of the rows, takes an incremental backup with both, and restores it.
-// The stored size leaves out the WAL. The rest is as in BenchmarkBackupRestore.
-//
-//	HOLDFAST_BENCH_MB=1024 go test ./internal/archive -run '^$' -bench Incremental -benchtime 1x -timeout 2h
-func BenchmarkIncremental(b *testing.B) {
-	p, gateway, newArchive, rows := benchServer(b)
-	pages, _ := strconv.Atoi(p.sql("SELECT pg_relation_size('orders') / 8192"))
-	for _, pattern := range []string{"adjacent", "scattered"} {
-		b.Run(pattern, func(b *testing.B) {
-			p.t = b
-			p.use(newArchive())
-			theirs, peer := p.store, pgBackRest(p, blockIncrements)
-			p.use(newArchive())
-			ours, own := p.store, benchHoldfast(p, gateway)
-			p.sql("ALTER SYSTEM SET wal_keep_size = '32GB'", "SELECT pg_reload_conf()")
-			peakMemory(b, own.backup())
-			peakMemory(b, peer.backup())
-			sums := map[string]float64{"ns/op": 0}
-			for round := 0; b.Loop(); round++ {
-				where := "random() < 0.01"
-				if pattern == "adjacent" {
-					where = fmt.Sprintf("ctid >= '(%d,0)' AND ctid < '(%d,0)'", round*pages/100, (round+1)*pages/100)
-				}
-				p.sql("UPDATE orders SET total = total + 1 WHERE "+where, "SELECT count(*) FROM orders", "CHECKPOINT", "SELECT pg_switch_wal()")
-				check(b, p.shipper.Flush(b.Context(), p.lsn()))
-				p.shell("while ls " + p.Data + "/pg_wal/archive_status | grep -q ready; do sleep 0.05; done")
-				measureIncrement(b, p.site, "holdfast", own, sums, rows, func() float64 { return storedMB(b, ours, "holdfast/increments/") })
-				measureIncrement(b, p.site, "pgbackrest", peer, sums, rows, func() float64 { return storedMB(b, theirs, "backup/") })
-			}
-			for unit, sum := range sums {
-				b.ReportMetric(sum/float64(b.N), unit)
-			}
-		})
-	}
-}
-
-func measureIncrement(b *testing.B, s *site, name string, c contender, sums map[string]float64, rows string, stored func() float64) {
-	before := stored()
-	c.backup = c.increment
-	for unit, value := range backUpAndRestore(b, s, c, rows) {
-		sums[name+"-"+unit] += value
-	}
-	after := stored()
-	sums[name+"-stored-MB"] += after - before
-	if after == before {
-		b.Fatalf("%s stored no increment", name)
-	}
-}
-
 func storedMB(b *testing.B, a *archive.Archive, prefix string) (sum float64) {
 	objects, err := a.Bucket.List(b.Context(), prefix, "")
 	check(b, err)

@@ -83,10 +83,12 @@ func BenchmarkSize(b *testing.B) {
 }
 
 // updates changes 1 % of the pages in each file of the table, and other ones in each round.
-func updates(pages, round int) (statements []string) {
+func updates(pages, round int) []string { return updatesOf(pages, 100, round) }
+
+func updatesOf(pages, oneIn, round int) (statements []string) {
 	const filePages = 131072
 	for first := 0; first < pages; first += filePages {
-		n := min(filePages, pages-first) / 100
+		n := min(filePages, pages-first) / oneIn
 		statements = append(statements, fmt.Sprintf("UPDATE public.orders SET total = total + 1 WHERE ctid >= '(%d,0)' AND ctid < '(%d,0)'", first+round*n, first+(round+1)*n))
 	}
 	return statements
