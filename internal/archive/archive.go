@@ -193,6 +193,10 @@ func (f ProgressFunc) Timed(now func() time.Time) ProgressFunc {
 	}
 }
 
+// GCPercent suits a process that only takes or restores a backup. Its heap is mostly buffers without
+// pointers, so frequent collections cost little, and save a third of its memory.
+const GCPercent = 20
+
 // DefaultWait is how long a backup, restore or copy waits for a bucket that is down or throttling.
 const DefaultWait = 5 * time.Minute
 

@@ -23,16 +23,30 @@ func (o backupObjects) ids() []string { return slices.Sorted(maps.Keys(o)) }
 // listBackups lists the backups whose IDs start with prefix and are not before from. The extras come
 // first, so that a backup that finishes meanwhile never looks done without its backup.info.
 func (a *Archive) listBackups(ctx context.Context, prefix, from string) (backupObjects, error) {
-	byID := backupObjects{}
-	for _, dir := range []string{extrasDir, baseDir, incrementsDir} {
+	dirs := []string{extrasDir, baseDir, incrementsDir}
+	listed := make([][]bucket.Object, len(dirs))
+	list := func(i int) (err error) {
 		after := ""
 		if from != "" {
-			after = dir + from
+			after = dirs[i] + from
 		}
-		objects, err := a.Bucket.List(ctx, dir+prefix, after)
-		if err != nil {
-			return nil, err
+		listed[i], err = a.Bucket.List(ctx, dirs[i]+prefix, after)
+		return err
+	}
+	var g errgroup.Group
+	g.Go(func() error {
+		if err := list(0); err != nil {
+			return err
 		}
+		return list(1)
+	})
+	g.Go(func() error { return list(2) })
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	byID := backupObjects{}
+	for i, objects := range listed {
+		dir := dirs[i]
 		for _, o := range objects {
 			id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, dir), "/")
 			if validID(id) && isIncremental(id) == (dir == incrementsDir) {

@@ -7,6 +7,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // An incremental backup holds the pages that differ from its parent's. It and its ancestors, of
@@ -150,16 +152,28 @@ func (a *Archive) loadAncestors(ctx context.Context, backups []Backup, listed ba
 			return nil, err
 		}
 	}
-	for _, id := range slices.Compact(ids) {
+	ids = slices.Compact(ids)
+	ancestors = make([]Backup, len(ids))
+	var g errgroup.Group
+	g.SetLimit(8)
+	for n, id := range ids {
 		if i := slices.IndexFunc(known, func(b Backup) bool { return b.ID == id && b.Damage == nil && sameObjects(b.objects, listed[id]) }); i >= 0 {
-			ancestors = append(ancestors, known[i])
-		} else if b, err := a.loadBackup(ctx, id, listed[id]); err == nil {
-			ancestors = append(ancestors, b)
-		} else if !errors.Is(err, errUnfinished) {
-			return nil, err
+			ancestors[n] = known[i]
+			continue
 		}
+		g.Go(func() error {
+			b, err := a.loadBackup(ctx, id, listed[id])
+			if errors.Is(err, errUnfinished) {
+				return nil
+			}
+			ancestors[n] = b
+			return err
+		})
 	}
-	return ancestors, nil
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(ancestors, func(b Backup) bool { return b.ID == "" }), nil
 }
 
 // CheckChain fails if an ancestor of b has been deleted or damaged since it was listed.

@@ -193,6 +193,12 @@ func (w *world) rollBack() {
 	check(w.t, err)
 	w.retire(w.primary)
 	w.retire(w.standby)
+	for t := xlog.Timeline(2); t < r.Timeline; t++ { // as the agent does, for a standby asks for each
+		file := r.Dir + "/pg_wal/" + wal.HistoryName(t)
+		if _, err := os.Stat(file); err != nil {
+			check(w.t, os.WriteFile(file, xlog.History{}.File(t), 0o644))
+		}
+	}
 	w.primary = w.start(r.Dir)
 	w.resume()
 }

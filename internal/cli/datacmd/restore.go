@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"runtime/debug"
 
 	"github.com/spf13/cobra"
 
@@ -55,6 +56,7 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			o.PauseJobs = !keepJobs
 			var done func()
 			o.Progress, done = archiveflags.Progress(env)
+			defer debug.SetGCPercent(debug.SetGCPercent(archive.GCPercent))
 			restored, err := restore.Run(cmd.Context(), a, o)
 			done()
 			if err != nil {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os/exec"
 	"runtime"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
@@ -165,6 +166,7 @@ func Work(ctx context.Context, input io.Reader, output io.Writer) error {
 	if err := in.Decode(&w.order); err != nil {
 		return fmt.Errorf("only the agent runs this command: %w", err)
 	}
+	debug.SetGCPercent(archive.GCPercent)
 	priority.Renice(w.Nice) // a thread may have been starting when the agent did so
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
