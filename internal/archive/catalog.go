@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -109,10 +111,16 @@ func (a *Archive) complete(ctx context.Context, c *Catalog, x *Index, timeline x
 		return nil, err
 	}
 	c.WAL.inherits = true
-	if c.settings, err = a.listSettings(ctx); err != nil {
-		return nil, err
-	}
-	if c.lost, err = a.Bucket.List(ctx, lostDir, ""); err != nil {
+	var lists errgroup.Group
+	lists.Go(func() (err error) {
+		c.settings, err = a.listSettings(ctx)
+		return err
+	})
+	lists.Go(func() (err error) {
+		c.lost, err = a.Bucket.List(ctx, lostDir, "")
+		return err
+	})
+	if err := lists.Wait(); err != nil {
 		return nil, err
 	}
 	c.Lost = parseLost(c.lost)

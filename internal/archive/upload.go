@@ -134,7 +134,7 @@ func (g gzipWriter) Close() error {
 }
 
 // frameSize is the most that one zstd frame of a backup holds.
-const frameSize = 2 << 20
+const frameSize = 1 << 20
 
 // frame is a part of a stream that is compressed on its own.
 type frame struct {

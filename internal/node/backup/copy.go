@@ -72,11 +72,12 @@ type loadFunc func(context.Context, *archive.Archive) (*archive.Catalog, error)
 
 // prune applies the retention, and what keep adds to it. A failure is only logged, since some buckets forbid deletion.
 // The tracked catalog shows whether anything is due, and only a new listing what may be deleted.
-func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, keep archive.Retention) {
+// prune reports whether it may have changed the archive.
+func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, keep archive.Retention) (changed bool) {
 	keep.Backups, keep.Window = t.settings.policy.Keep, t.settings.policy.KeepFor
 	if node := t.service.memberKeepingMore(ctx); node != "" {
 		t.service.Log.Warn("not pruning the archive: another member has a longer retention", "member", node)
-		return
+		return false
 	}
 	planFor := func(c *archive.Catalog, err error) (archive.PrunePlan, error) {
 		if err != nil {
@@ -86,7 +87,8 @@ func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, 
 	}
 	c, err := tracked(ctx, a)
 	plan, err := planFor(c, err)
-	if err == nil && !plan.Empty() {
+	changed = err == nil && !plan.Empty()
+	if changed {
 		if plan, err = planFor(a.Reload(ctx, c)); err == nil {
 			err = a.Prune(ctx, plan)
 		}
@@ -96,4 +98,5 @@ func (t *term) prune(ctx context.Context, a *archive.Archive, tracked loadFunc, 
 	} else if plan.Bytes > 0 {
 		t.service.Log.Info("pruned the archive", "archive", a.URL(), "backups", len(plan.Delete), "wal_segments", plan.Segments)
 	}
+	return changed
 }

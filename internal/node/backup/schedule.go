@@ -253,13 +253,16 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	sc.report(alarm.BackupFailed, nil)
 	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
 	sc.damageChanged()
+	sc.tracker.ResetBackups()
 	sc.load(ctx) // so that the prune knows which backups are suspect
 	if sc.newestSuspect && !sc.loadedAt.IsZero() {
 		out.Backup.Suspect = suspectBecause(string(out.Node))
 	}
-	sc.prune(ctx, sc.archive, sc.tracker.Load, archive.Retention{InUse: sc.beingVerified()})
-	sc.tracker.ResetBackups()
-	sc.load(ctx)
+	pruned := sc.prune(ctx, sc.archive, sc.tracker.Load, archive.Retention{InUse: sc.beingVerified()})
+	if pruned || sc.loadedAt.IsZero() {
+		sc.tracker.ResetBackups()
+		sc.load(ctx)
+	}
 	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	notify(sc.copyNow)
 	return out
