@@ -73,6 +73,7 @@ type site struct {
 	options archive.Options
 	store   *archive.Archive
 	faults  *buckettest.Faulty
+	gzip    bool // for full backups
 }
 
 func newSite(t testing.TB) *site {
@@ -344,7 +345,7 @@ func (p *server) tryBackup(o basebackup.Options) (archive.Backup, error) {
 	var err error
 	o.Login, err = pgx.ParseConfig(p.DSN())
 	check(p.t, err)
-	o.PartSize, o.WALTimeout = 10<<20, cmp.Or(o.WALTimeout, 30*time.Second)
+	o.Gzip, o.PartSize, o.WALTimeout = p.gzip, 10<<20, cmp.Or(o.WALTimeout, 30*time.Second)
 	return basebackup.Create(p.t.Context(), p.store, o)
 }
 

@@ -274,3 +274,17 @@ func TestSuspicionFollowsTheWAL(t *testing.T) {
 		equal(t, b.ID+" is suspect", b.Suspect != "", i < 2)
 	}
 }
+
+// The WAL counts blocks through all files of a table.
+func TestIncrementOfASecondFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	w := newWorld(newSiteWith(t, os.Getenv("HOLDFAST_PG_BINDIR"), t.TempDir()))
+	w.primary.sql("CREATE TABLE wide (n int)")
+	w.extend("wide", 131072)
+	w.primary.sql("INSERT INTO wide SELECT generate_series(1, 9000)")
+	w.backUp(w.primary, false)
+	const rows = "SELECT sum(n) FROM wide WHERE ctid >= '(131000,0)'"
+	w.primary.sql("DELETE FROM wide WHERE ctid IN ('(131071,1)', '(131072,1)', '(131090,1)')")
+	w.mustFollowWAL(w.primary)
+	equal(t, "rows", w.restored().sql(rows), w.primary.sql(rows))
+}

@@ -102,6 +102,7 @@ func TestBarmanRestoresOurArchive(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, gateway := newSite(t), start(t)
 			s.use(archive.Options{Options: gateway.Options("pg")})
+			s.gzip = true
 			st := writeStory(s)
 			if list := s.shell(barman(s, gateway, "backup-list")); !strings.Contains(list, st.second.ID) {
 				t.Errorf("barman lists:\n%s", list)
@@ -140,7 +141,12 @@ func TestWeRestoreBarmansArchive(t *testing.T) {
 
 	// holdfast continues the archive, and barman reads its tablespaces.
 	p.sql("ALTER SYSTEM SET archive_command = 'true'", "SELECT pg_reload_conf()")
-	b := p.startShipping(ship.Config{}).backup(p)
+	unreadable := p.startShipping(ship.Config{}).backup(p)
+	if out, err := s.shellCommand(barman(s, gateway, "restore --tablespace extra:"+s.newPath()) + unreadable.ID + " " + s.newPath()).CombinedOutput(); err == nil {
+		t.Errorf("barman reported success for a backup with zstd:\n%s", out)
+	}
+	s.gzip = true
+	b := p.backup(p)
 	s.verify(0, "passed")
 	dir := s.newPath()
 	s.shell(barman(s, gateway, "restore --tablespace extra:"+s.newPath()) + b.ID + " " + dir)

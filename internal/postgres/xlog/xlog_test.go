@@ -42,7 +42,11 @@ func (b *builder) pageHeader(flags uint16, rest int) {
 }
 
 func (b *builder) add(manager, kind byte, payload []byte) {
-	raw := append(order.AppendUint32(append(make([]byte, recordHeader), 254), uint32(len(payload))), payload...)
+	b.addBody(manager, kind, append(order.AppendUint32([]byte{254}, uint32(len(payload))), payload...))
+}
+
+func (b *builder) addBody(manager, kind byte, body []byte) {
+	raw := append(make([]byte, recordHeader), body...)
 	order.PutUint32(raw, uint32(len(raw)))
 	order.PutUint64(raw[8:], uint64(b.prev))
 	raw[16], raw[17] = kind, manager

@@ -4,7 +4,7 @@ package main
 var dataGuards = []guard{
 	{"failover", in("e2e/node", "PrimaryLosesPower")},
 	{"recovery", in("e2e/lifecycle", "NoRecoveryBesideALivePrimary OldRecoveryIsRolledBack")},
-	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups")...)},
+	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups ChainEqualsABaseBackup")...)},
 	{"rollback", in("e2e/backup", "RollbackAndUndo")},
 	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive ForcedFailoverReplaysTheArchive")},
 	{"repair in place", append(in("node/instance/rebuild", "Repair"), in("archive", "IncrementalBackups/delta")...)},
@@ -70,9 +70,11 @@ var parts = map[string]part{
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
 		{"restore targets", in("archive", "Restore TablespacesAndBranch IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
+		{"increments from the WAL", in("archive", `ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps
+			BackupTrapsCatchMutations PromotionEndsABackup SuspicionFollowsTheWAL IncrementOfASecondFile`)},
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
 		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
-		{"Barman", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive")},
+		{"other tools", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive RestoreWithoutHoldfast")},
 		{"real object stores", append(in("infra/bucket", "Garage Ceph AsOfOnCeph"), in("archive", "VersionedBucket EmptiedBucketOnCeph")...)},
 		{"rewind and repair", in("node/instance/rebuild", "RepairCases RewindAfterCheckpoints")},
 	}},
@@ -83,7 +85,7 @@ var parts = map[string]part{
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade BackupsOfTwoReleases RollbackAcrossAnUpgrade ForcedFailoverAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 	}},
 
