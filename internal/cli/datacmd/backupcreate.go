@@ -34,6 +34,9 @@ func (b CreatedBackup) print(w io.Writer, url string) {
 	} else if b.FullBecause != "" {
 		fmt.Fprintf(w, "It is a full backup: %s.\n", b.FullBecause)
 	}
+	if b.ComparedBecause != "" {
+		fmt.Fprintf(w, "It read the whole database: %s.\n", b.ComparedBecause)
+	}
 	if b.Suspect != "" {
 		fmt.Fprintf(w, "Warning: it may hold a damaged page: %s. See `holdfast pages status`.\n", b.Suspect)
 	}
@@ -50,7 +53,7 @@ func newBackupCreateCmd(env command.Env) *cobra.Command {
 		Short: "Take a base backup now",
 		Long: "Take a base backup from a standby, or from the primary if no standby can, then apply the retention.\n" +
 			"Run it on any member. It returns once the backup can be restored. After Ctrl-C the backup continues.\n\n" +
-			"With --incremental, only the pages that differ from the last backup are stored.\n" +
+			"With --incremental, only the pages that have changed since the last backup are read and stored.\n" +
 			"If that backup cannot be built on, the new one is full, and the command says why.",
 		Example: "  holdfast backup create\n  holdfast backup create --incremental",
 		RunE: func(cmd *cobra.Command, _ []string) error {
