@@ -108,7 +108,9 @@ var traps = []struct {
 	play     func(*world)
 }{
 	{mutation.IncrementReadsOneBlock, "differs", func(w *world) {
-		w.primary.sql("UPDATE t SET n = -n WHERE n % 500 = 0") // the new versions go to another page
+		w.primary.sql("CREATE INDEX ON t (n) WITH (deduplicate_items = off)")
+		w.mustFollowWAL(w.primary)
+		w.primary.sql("INSERT INTO t (n) SELECT 2000 FROM generate_series(1, 300)") // a split changes the next page's link
 		w.mustFollowWAL(w.primary)
 	}},
 	{mutation.IncrementTrustsWALForMaps, "visibility map", func(w *world) {

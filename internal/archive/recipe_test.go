@@ -27,7 +27,7 @@ func TestRestoreWithoutHoldfast(t *testing.T) {
 	copied, dir := s.newPath(), s.newPath()
 	check(t, exec.Command("cp", "-r", s.options.Directory()+"/"+clustertest.Name, copied).Run())
 	check(t, exec.Command("chmod", "-R", "a+rX", copied).Run())
-	recipe := manualtest.Read(t, "reference/backups.md").Scripts("Restore without holdfast")[0]
+	recipe := manualtest.Read(t, "reference/backups.md").Block("zstd -dc").Text
 	s.shell("set -e\n" + strings.NewReplacer("/srv/orders", copied, "20260301T020000", id, "/srv/restored", dir).Replace(recipe))
 	r := s.newServer(dir)
 	r.User = "holdfast"

@@ -281,7 +281,7 @@ func TestDamageAndBackups(t *testing.T) {
 	a.MustRun("pause")
 	a.MustRun("backup", "create")
 	taker := c.Node(c.lastBackupMember())
-	c.damageRelation(taker, "public.t", garbageBlock) // a backup skips the checksum of a page with a high LSN
+	c.damageRelation(taker, "public.t", garbageBlock) // its backup fails, unless replay replaces the page
 	a.MustRun("backup", "create")
 	bad := c.AwaitHealthy().Archive.LastBackupID
 	if c.lastBackupMember() == taker.Name {
