@@ -53,7 +53,7 @@ func (w *world) checkExtracted() {
 		check(w.t, os.MkdirAll(path, 0o700))
 		root, err := os.OpenRoot(path)
 		check(w.t, err)
-		defer root.Close()
+		defer func() { _ = root.Close() }()
 		o.Roots[oid] = root
 	}
 	check(w.t, extract.IntoEmpty(w.t.Context(), o, func(*os.File) error { return nil }))
@@ -91,7 +91,7 @@ func (w *world) compareCopies(restored, plain string) {
 		got, _ := os.ReadFile(filepath.Join(restored, name)) // an extension with zeros, or an empty file, may have no record
 		want, _ := os.ReadFile(filepath.Join(plain, name))
 		for at := 0; at < max(len(got), len(want)); at += pageSize {
-			if !bytes.Equal(maskedPage(name, got, at), maskedPage(name, want, at)) {
+			if !bytes.Equal(maskedPage(w.last.Major(), name, got, at), maskedPage(w.last.Major(), name, want, at)) {
 				w.t.Fatalf("page %d of %s differs from the plain backup's (%d and %d bytes)", at/pageSize, name, len(got), len(want))
 			}
 		}
@@ -120,7 +120,7 @@ func (w *world) compareCopies(restored, plain string) {
 }
 
 // maskedPage returns a page without what wal_consistency_checking ignores. It knows heaps, B-trees and GIN.
-func maskedPage(name string, file []byte, at int) []byte {
+func maskedPage(major int, name string, file []byte, at int) []byte {
 	page := make([]byte, pageSize)
 	copy(page, file[min(at, len(file)):])
 	if base := filepath.Base(name); base == "PG_VERSION" || base == "pg_filenode.map" {
@@ -158,7 +158,12 @@ func maskedPage(name string, file []byte, at int) []byte {
 			clear(page[end : (end+7)&^7])
 		}
 	case isBTree:
-		const flags, leaf, splitEnd, hasGarbage = pageSize - 4, 0x01, 0x20, 0x40
+		const flags, leaf, deleted, splitEnd, hasGarbage = pageSize - 4, 0x01, 0x04, 0x20, 0x40
+		if major < 14 && native.Uint16(page[flags:])&deleted != 0 { // only replay empties it there
+			clear(page[12:16])
+			clear(page[header:])
+			return page
+		}
 		for item := header; item < lower && native.Uint16(page[flags:])&leaf != 0; item += 4 {
 			native.PutUint32(page[item:], native.Uint32(page[item:])&^(3<<15)) // marks of dead entries
 		}

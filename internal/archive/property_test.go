@@ -58,7 +58,7 @@ func playRandomly(t *testing.T, s *site, rounds int) {
 		w.increment(member, meanwhile{pick(w, whileReading, afterReading), func() { w.changeRandomly(w.random.IntN(5)) }})
 		w.check(pick(w, w.primary, w.standby))
 	}
-	t.Logf("%d of %d increments followed the WAL", w.followed, rounds)
+	t.Logf("%d increments followed the WAL", w.followed)
 }
 
 func pick[T any](w *world, choices ...T) T { return choices[w.random.IntN(len(choices))] }

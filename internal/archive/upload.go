@@ -92,7 +92,7 @@ type firstError struct {
 }
 
 func (f *firstError) Write(p []byte) (int, error) {
-	if f.err() != nil {
+	if f.failed.Load() != nil {
 		return len(p), nil
 	}
 	if _, err := f.w.Write(p); err != nil {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -211,7 +212,7 @@ func (j *job) awaitUploads(ctx context.Context, objects *store, key archive.Hash
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	j.backup.Files = append(parts, manifest)
+	j.backup.Files = slices.Concat(parts, []archive.File{manifest})
 	j.backup.StoredSize = hashes.Hashes.Size + hashes.Outline.Size
 	for _, f := range j.backup.Files {
 		j.backup.StoredSize += f.Size

@@ -20,11 +20,10 @@ func (r Record) Limits() (l wal.Limits, ok bool) {
 // setsMinimalWAL reports whether a primary has started with wal_level = minimal, which leaves some
 // changes out of the WAL.
 func (r Record) setsMinimalWAL() bool {
-	l, ok := r.Limits()
-	if !ok {
+	if r.Manager() != rmXLOG || r.Kind() != xlogParameterChange {
 		return false
 	}
 	c := r.payload()
-	c.skip(4 * uint32(len(l)))
+	c.skip(4 * uint32(len(wal.LimitNames)))
 	return c.uint32() == 0
 }
