@@ -17,6 +17,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
@@ -155,32 +156,22 @@ func Corrupt(key string, cause error) *DamageError {
 	return &DamageError{key, "corrupt: " + cause.Error()}
 }
 
-// Progress reports how far a long operation is. Total is an estimate in bytes,
-// or 0 if unknown.
-type Progress struct {
-	Phase string `json:"phase"`
-	Done  int64  `json:"done_bytes"`
-	Total int64  `json:"total_bytes"`
-	// SecondsLeft estimates the rest of the phase, or is 0. See ProgressFunc.Timed.
-	SecondsLeft int64 `json:"seconds_left,omitempty"`
-}
-
 // ProgressFunc receives progress often, and possibly from several goroutines.
-type ProgressFunc func(Progress)
+type ProgressFunc func(archiveapi.Progress)
 
 // Report calls f unless it is nil.
 func (f ProgressFunc) Report(phase string, done, total int64) {
 	if f != nil {
-		f(Progress{Phase: phase, Done: done, Total: total})
+		f(archiveapi.Progress{Phase: phase, Done: done, Total: total})
 	}
 }
 
 // Timed returns a function that adds the time left, at the pace of the phase so far, and calls f.
 func (f ProgressFunc) Timed(now func() time.Time) ProgressFunc {
 	var mu sync.Mutex
-	var first Progress
+	var first archiveapi.Progress
 	var began time.Time
-	return func(p Progress) {
+	return func(p archiveapi.Progress) {
 		mu.Lock()
 		if p.Total > 0 && p.Phase != first.Phase {
 			first, began = p, now()

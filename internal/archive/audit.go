@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -35,13 +36,13 @@ type Auditor struct {
 	Epoch    uint64
 	// ReadWAL returns WAL of one segment from pg_wal, or fs.ErrNotExist.
 	ReadWAL func(from, to xlog.LSN) ([]byte, error)
-	Starts  []ColdStart
+	Starts  []archiveapi.ColdStart
 	// RolledBack is as in LocalWAL.
 	RolledBack []xlog.Timeline
 	// Reports name objects in which a reader found damage that no listing shows.
-	Reports []Report
+	Reports []archiveapi.DamageReport
 
-	reported  []Report
+	reported  []archiveapi.DamageReport
 	older     xlog.Timeline // the earlier history file that was checked last
 	backup    Backup        // that was checked last
 	listed    *Index
@@ -51,12 +52,6 @@ type Auditor struct {
 	mu               sync.Mutex
 	sound, wereSound map[string]bucket.Object // as listed in this run and the one before
 	found            Audit
-}
-
-// Report says that an object could not be read.
-type Report struct {
-	Key    string `json:"key"`
-	AtUnix int64  `json:"at_unix"`
 }
 
 // Audit is the result of one run.

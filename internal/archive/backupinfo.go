@@ -10,33 +10,27 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Info is what barman's backup.info says about a finished base backup.
 type Info struct {
-	SystemID    uint64        `json:"system_id,string"`
-	Version     int           `json:"postgres_version"` // server_version_num
-	SegmentSize uint64        `json:"wal_segment_bytes"`
-	Timeline    xlog.Timeline `json:"timeline"`
-	EndTimeline xlog.Timeline `json:"end_timeline"` // differs if a standby followed a failover meanwhile
-	BeginLSN    xlog.LSN      `json:"begin_lsn"`
-	EndLSN      xlog.LSN      `json:"end_lsn"`
-	BeginTime   time.Time     `json:"begin_time"`
-	EndTime     time.Time     `json:"end_time"`
-	Size        int64         `json:"database_bytes,omitempty"`
-	Tablespaces []Tablespace  `json:"tablespaces,omitempty"`
-	Label       string        `json:"-"` // the backup_label file
+	SystemID    uint64                  `json:"system_id,string"`
+	Version     int                     `json:"postgres_version"` // server_version_num
+	SegmentSize uint64                  `json:"wal_segment_bytes"`
+	Timeline    xlog.Timeline           `json:"timeline"`
+	EndTimeline xlog.Timeline           `json:"end_timeline"` // differs if a standby followed a failover meanwhile
+	BeginLSN    xlog.LSN                `json:"begin_lsn"`
+	EndLSN      xlog.LSN                `json:"end_lsn"`
+	BeginTime   time.Time               `json:"begin_time"`
+	EndTime     time.Time               `json:"end_time"`
+	Size        int64                   `json:"database_bytes,omitempty"`
+	Tablespaces []archiveapi.Tablespace `json:"tablespaces,omitempty"`
+	Label       string                  `json:"-"` // the backup_label file
 	// FromWAL means that an increment took the changed pages from the WAL, and did not read the others.
 	FromWAL bool `json:"changes_from_wal,omitempty"`
-}
-
-// Tablespace is a tablespace outside the data directory.
-type Tablespace struct {
-	Name     string `json:"name"`
-	OID      uint32 `json:"oid"`
-	Location string `json:"location"`
 }
 
 // Major is the PostgreSQL major version.
@@ -120,7 +114,7 @@ func parseInfo(file []byte) (Info, error) {
 	for _, m := range tablespaceTuple.FindAllStringSubmatch(fields["tablespaces"], -1) {
 		oid, err := strconv.ParseUint(m[2], 10, 32)
 		check("tablespaces", err == nil && oid != 0)
-		i.Tablespaces = append(i.Tablespaces, Tablespace{unquotePython(m[1]), uint32(oid), unquotePython(m[3])})
+		i.Tablespaces = append(i.Tablespaces, archiveapi.Tablespace{unquotePython(m[1]), uint32(oid), unquotePython(m[3])})
 	}
 	return i, invalid
 }

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
@@ -233,7 +234,7 @@ func (b *Backup) checkListing(sizes map[string]int64) error {
 	if b.Incremental() {
 		return nil
 	}
-	for _, t := range append([]Tablespace{{}}, b.Tablespaces...) {
+	for _, t := range append([]archiveapi.Tablespace{{}}, b.Tablespaces...) {
 		for n := range max(tars[t.OID], 1) {
 			if name := TarName(t.OID, n); !names[name] {
 				return missing(baseDir + b.ID + "/" + name)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
@@ -93,7 +93,7 @@ func TestBranchOutlivesTheLossOfItsPort(t *testing.T) {
 			rival, rivalErr = new(net.ListenConfig).Listen(t.Context(), "tcp", fmt.Sprint("127.0.0.1:", reserved.Port))
 			dropErr = store.Drop(t.Context(), name)
 		})
-		b, err = store.Create(t.Context(), s.store, name, branch.Options{Port: port, Restore: restore.Options{BinDir: s.install.BinDir, Progress: func(archive.Progress) { takePort() }}})
+		b, err = store.Create(t.Context(), s.store, name, branch.Options{Port: port, Restore: restore.Options{BinDir: s.install.BinDir, Progress: func(archiveapi.Progress) { takePort() }}})
 		check(t, rivalErr)
 		wantError(t, dropErr, branch.ErrBusy)
 		t.Cleanup(func() { _ = rival.Close() })

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -23,7 +24,7 @@ type Catalog struct {
 	// knows only the backups that began on that timeline.
 	LostHistory *DamageError
 	// Lost has the ends of the timelines whose last commits the cluster went on without.
-	Lost []Tip
+	Lost []archiveapi.Tip
 
 	lost       []bucket.Object
 	unfinished []Backup
@@ -222,13 +223,10 @@ type Range struct {
 	ToLSN   xlog.LSN  `json:"to_lsn"`
 }
 
-// TimeFormat is how messages print times. Restore targets accept it.
-const TimeFormat = "2006-01-02 15:04:05.000 -07:00"
-
 // Format prints the range in a time zone, rounded inwards.
 func (r Range) Format(zone *time.Location) string {
 	from := r.From.Add(time.Millisecond - 1)
-	return fmt.Sprintf("%s to %s (LSN %s to %s)", from.In(zone).Format(TimeFormat), later(from, r.To).In(zone).Format(TimeFormat), r.FromLSN, r.ToLSN)
+	return fmt.Sprintf("%s to %s (LSN %s to %s)", from.In(zone).Format(archiveapi.TimeFormat), later(from, r.To).In(zone).Format(archiveapi.TimeFormat), r.FromLSN, r.ToLSN)
 }
 
 // Ranges returns the restorable ranges, oldest first.

@@ -6,17 +6,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
-
-// ColdStart is the first commit after all agents of a cluster have started. If the hosts were reverted
-// to disk images, the lost history diverges from the new one just before this commit.
-type ColdStart struct {
-	Timeline xlog.Timeline `json:"timeline"`
-	End      xlog.LSN      `json:"end_lsn"` // of the commit record
-	Commit   time.Time     `json:"commit"`
-}
 
 // conflictsAtColdStarts reports whether the archive holds another history at one of own.Starts.
 // That can show a revert to disk images after the primary has removed the WAL around it.
@@ -35,7 +28,7 @@ func (x *Index) conflictsAtColdStarts(ctx context.Context, own LocalWAL) (bool, 
 
 // conflictsAt compares the segment that holds the commit of start. It lists that segment itself,
 // because x may begin after it.
-func (x *Index) conflictsAt(ctx context.Context, own LocalWAL, start ColdStart) (bool, error) {
+func (x *Index) conflictsAt(ctx context.Context, own LocalWAL, start archiveapi.ColdStart) (bool, error) {
 	timelineEnd := own.History.End(start.Timeline)
 	inOwnHistory := start.End != 0 && start.End <= timelineEnd
 	if !inOwnHistory {
@@ -54,14 +47,14 @@ func (x *Index) conflictsAt(ctx context.Context, own LocalWAL, start ColdStart) 
 		return false, err
 	}
 	if relation == Unknown { // the primary has removed the segment
-		return start.isMissingFrom(pieces), nil
+		return startIsMissing(start, pieces), nil
 	}
 	return relation == Conflict, nil
 }
 
-// isMissingFrom reports whether the archived pieces of a segment lack the commit of s. It reads no
+// startIsMissing reports whether the archived pieces of a segment lack the commit of s. It reads no
 // WAL: a piece that reaches past the commit would have a last commit at least as late.
-func (s ColdStart) isMissingFrom(pieces []piece) bool {
+func startIsMissing(s archiveapi.ColdStart, pieces []piece) bool {
 	var lastCommit time.Time
 	for _, p := range pieces {
 		if p.end >= s.End {

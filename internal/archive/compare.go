@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -46,7 +47,7 @@ type LocalWAL struct {
 	Read func(from, to xlog.LSN) ([]byte, error)
 	// Passed reports whether there is WAL after a segment that Read does not find.
 	Passed func(xlog.Segment) bool
-	Starts []ColdStart
+	Starts []archiveapi.ColdStart
 	// RolledBack has the timelines that the cluster has left by a rollback.
 	RolledBack []xlog.Timeline
 }
@@ -65,23 +66,8 @@ const (
 // Comparison is the result of Index.Compare.
 type Comparison struct {
 	Relation Relation
-	Tip      Tip
+	Tip      archiveapi.Tip
 	Shared   xlog.Timeline // the primary's newest timeline that is not above the archive's
-}
-
-// Tip is where an archive ends. It changes whenever a writer adds WAL.
-type Tip struct {
-	Timeline   xlog.Timeline `json:"timeline"`
-	End        xlog.LSN      `json:"end_lsn"`
-	LastCommit time.Time     `json:"last_commit,omitzero"`
-}
-
-// Reach describes the tip for a message.
-func (t Tip) Reach() string {
-	if t.LastCommit.IsZero() {
-		return "LSN " + t.End.String()
-	}
-	return t.LastCommit.Local().Format(TimeFormat)
 }
 
 // piece is a tail or a complete segment, as its key describes it.
@@ -113,9 +99,9 @@ func (x *Index) pieces() (all []piece) {
 }
 
 // Tip returns the end of the latest timeline. It is zero without WAL.
-func (x *Index) Tip() (t Tip) {
+func (x *Index) Tip() (t archiveapi.Tip) {
 	for _, p := range x.pieces() {
-		t = Tip{p.segment.Timeline, p.end, later(t.LastCommit, p.lastCommit)}
+		t = archiveapi.Tip{p.segment.Timeline, p.end, later(t.LastCommit, p.lastCommit)}
 	}
 	return t
 }

@@ -9,6 +9,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -79,7 +80,7 @@ func TestCompareNeedsNoPrivateKey(t *testing.T) {
 }
 
 func TestAdmit(t *testing.T) {
-	lost, rival := &Divergence{}, &Divergence{Rival: true}
+	lost, rival := &archiveapi.Divergence{}, &archiveapi.Divergence{Rival: true}
 	for name, c := range map[string]struct {
 		Standing
 		want [5]Admission // by Relation
@@ -127,7 +128,7 @@ func TestTwoHistoriesAreNeverMixed(t *testing.T) {
 	if data, err := c.WAL.ReadSegment(ctx, firstSegment, c.WAL.End); !IsDamage(err) {
 		t.Errorf("tails of two writers: %q, %v", data, err)
 	}
-	for i, want := range []error{nil, nil, ErrDiverged} {
+	for i, want := range []error{nil, nil, archiveapi.ErrDiverged} {
 		if err := a.PutSegments(ctx, []SegmentData{{firstSegment, bytes.Repeat([]byte{byte(i / 2)}, testSegment)}}); !errors.Is(err, want) {
 			t.Errorf("upload %d of a segment: %v", i, err)
 		}
@@ -139,7 +140,7 @@ func TestOneOfTwoStartingWritersYields(t *testing.T) {
 	a, admitted := writtenArchive(t, "A", false), make(chan bool)
 	for range 2 {
 		go func() {
-			life, err := a.AskWriter(t.Context(), testIdentity, Tip{Timeline: 1, End: firstSegment.Start + 1}, 0)
+			life, err := a.AskWriter(t.Context(), testIdentity, archiveapi.Tip{Timeline: 1, End: firstSegment.Start + 1}, 0)
 			if q, _ := a.ReadQuestion(t.Context()); err == nil && life == Silent {
 				_, err = a.Answer(t.Context(), q)
 			}
@@ -160,15 +161,15 @@ func TestStartsTellAnotherHistoryFromAGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		start ColdStart
+		start archiveapi.ColdStart
 		want  Relation
 	}{
-		"the archive has that commit":       {ColdStart{1, firstSegment.Start + 3, hour(2)}, Unknown},
-		"the archive ends before the start": {ColdStart{1, firstSegment.Start + 5, hour(9)}, Unknown},
-		"a start of another timeline":       {ColdStart{2, firstSegment.Start + 2, hour(9)}, Unknown},
-		"only older commits follow it":      {ColdStart{1, firstSegment.Start + 2, hour(9)}, Conflict},
+		"the archive has that commit":       {archiveapi.ColdStart{1, firstSegment.Start + 3, hour(2)}, Unknown},
+		"the archive ends before the start": {archiveapi.ColdStart{1, firstSegment.Start + 5, hour(9)}, Unknown},
+		"a start of another timeline":       {archiveapi.ColdStart{2, firstSegment.Start + 2, hour(9)}, Unknown},
+		"only older commits follow it":      {archiveapi.ColdStart{1, firstSegment.Start + 2, hour(9)}, Conflict},
 	} {
-		own := LocalWAL{History: xlog.History{{Timeline: 1}}, Passed: func(xlog.Segment) bool { return true }, Starts: []ColdStart{c.start},
+		own := LocalWAL{History: xlog.History{{Timeline: 1}}, Passed: func(xlog.Segment) bool { return true }, Starts: []archiveapi.ColdStart{c.start},
 			Read: func(_, _ xlog.LSN) ([]byte, error) { return nil, fs.ErrNotExist }}
 		if got, err := x.Compare(t.Context(), own); err != nil || got.Relation != c.want {
 			t.Errorf("%s: %+v, %v", name, got, err)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -89,7 +89,7 @@ func (c chain) interruptDelta(t *testing.T, s *site, dir string) {
 	for _, phase := range []string{"comparing", "extracting", "replaying", "flushing"} {
 		ctx, cancel := context.WithCancel(t.Context())
 		reached := make(chan struct{}, 1)
-		_, err := restore.Run(ctx, s.store, restore.Options{Dir: dir, Delta: true, BinDir: s.install.BinDir, Progress: func(p archive.Progress) {
+		_, err := restore.Run(ctx, s.store, restore.Options{Dir: dir, Delta: true, BinDir: s.install.BinDir, Progress: func(p archiveapi.Progress) {
 			if !strings.HasPrefix(p.Phase, phase) {
 				return
 			}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
@@ -25,7 +26,7 @@ func TestKnownLossesNeedConsent(t *testing.T) {
 	p.stopShipping()
 	check(t, s.store.MarkSuspect(t.Context(), b.ID, "its member had a damaged page"))
 	check(t, s.store.PutVerification(t.Context(), archive.Verification{Backup: b.ID, Failure: "pg_amcheck"}))
-	check(t, s.store.PutRollback(t.Context(), archive.Rollback{Tip: archive.Tip{Timeline: 1, End: p.lsn() + 1<<20, LastCommit: time.Now()}, Backup: b.ID}))
+	check(t, s.store.PutRollback(t.Context(), archive.Rollback{Tip: archiveapi.Tip{Timeline: 1, End: p.lsn() + 1<<20, LastCommit: time.Now()}, Backup: b.ID}))
 
 	dir := s.newPath()
 	s.holdfast(1, `no loss is named "all"`, "restore", "--to", dir, "--accept-loss", "all")

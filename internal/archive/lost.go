@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -21,12 +22,14 @@ const (
 // ErrLostCommits stops a prune while the archive has commits that the cluster lacks.
 var ErrLostCommits = errors.New("the archive has commits that the cluster has lost")
 
-func lostKey(t Tip) string {
+func lostKey(t archiveapi.Tip) string {
 	return lostDir + fmt.Sprintf(lostFields, uint32(t.Timeline), uint64(t.End), toMicros(t.LastCommit))
 }
 
 // PutLost records that the cluster has lost the last commits before t.
-func (a *Archive) PutLost(ctx context.Context, t Tip) error { return a.putMarker(ctx, lostKey(t)) }
+func (a *Archive) PutLost(ctx context.Context, t archiveapi.Tip) error {
+	return a.putMarker(ctx, lostKey(t))
+}
 
 // recordLost calls PutLost for each ancestor timeline that has commits after its fork and no record
 // yet. Such commits can appear under a running primary, if the archive is reverted to an image.
@@ -48,7 +51,7 @@ func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
 		if !commitsAfterFork(own, beforeFork, afterFork, fork) {
 			continue
 		}
-		tip := Tip{Timeline: b.Timeline}
+		tip := archiveapi.Tip{Timeline: b.Timeline}
 		for _, p := range afterFork {
 			tip.End, tip.LastCommit = p.end, later(tip.LastCommit, p.lastCommit)
 		}
@@ -60,7 +63,7 @@ func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
 }
 
 // putLostOnce calls PutLost unless the timeline of t already has a record.
-func (a *Archive) putLostOnce(ctx context.Context, t Tip) error {
+func (a *Archive) putLostOnce(ctx context.Context, t archiveapi.Tip) error {
 	records, err := a.Bucket.List(ctx, fmt.Sprintf("%s%08X-", lostDir, uint32(t.Timeline)), "")
 	if err != nil || len(slices.DeleteFunc(records, isRollback)) > 0 {
 		return err
@@ -69,7 +72,7 @@ func (a *Archive) putLostOnce(ctx context.Context, t Tip) error {
 }
 
 // parseLost returns the records that nobody has given up.
-func parseLost(objects []bucket.Object) (lost []Tip) {
+func parseLost(objects []bucket.Object) (lost []archiveapi.Tip) {
 	keys := keysOf(objects)
 	for _, key := range keys {
 		t, err := parseLostTip(path.Base(key))
@@ -84,7 +87,7 @@ func parseLost(objects []bucket.Object) (lost []Tip) {
 	return lost
 }
 
-func parseLostTip(name string) (t Tip, err error) {
+func parseLostTip(name string) (t archiveapi.Tip, err error) {
 	var micros int64
 	_, err = fmt.Sscanf(name, lostFields, &t.Timeline, &t.End, &micros)
 	t.LastCommit = fromMicros(micros)
@@ -94,7 +97,7 @@ func parseLostTip(name string) (t Tip, err error) {
 // WithoutLost returns the catalog as it is after GiveUp.
 func (c *Catalog) WithoutLost(t xlog.Timeline) (*Catalog, error) {
 	next := *c
-	next.Lost = slices.DeleteFunc(slices.Clone(c.Lost), func(l Tip) bool { return l.Timeline == t })
+	next.Lost = slices.DeleteFunc(slices.Clone(c.Lost), func(l archiveapi.Tip) bool { return l.Timeline == t })
 	if len(next.Lost) == len(c.Lost) {
 		return nil, fmt.Errorf("timeline %d has no lost commits: `holdfast backup list` shows those that do", t)
 	}

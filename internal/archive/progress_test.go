@@ -3,12 +3,14 @@ package archive
 import (
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 )
 
 func TestTimeLeft(t *testing.T) {
 	var now time.Time
-	var got Progress
-	f := ProgressFunc(func(p Progress) { got = p }).Timed(func() time.Time { return now })
+	var got archiveapi.Progress
+	f := ProgressFunc(func(p archiveapi.Progress) { got = p }).Timed(func() time.Time { return now })
 	for _, c := range []struct {
 		phase             string
 		done, total, left int64

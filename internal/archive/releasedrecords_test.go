@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -25,7 +26,7 @@ func TestReleasedFields(t *testing.T) {
 
 const releasedRecords = "archives/records"
 
-var releasedLostTip = Tip{Timeline: 2, End: 0x3000148, LastCommit: time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)}
+var releasedLostTip = archiveapi.Tip{Timeline: 2, End: 0x3000148, LastCommit: time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)}
 
 func openDirectory(t *testing.T, dir, cluster string) *Archive {
 	t.Helper()

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -125,7 +126,7 @@ func (st story) testTargets(t *testing.T, s *site) {
 		s.restores("abcd", "--timeline", "1")
 		s.restores("abcde", "--to-time", st.afterE)
 		s.restores("abcde", "--to-lsn", st.second.EndLSN.String())
-		s.restores("", "--to-time", ranges[0].From.Format(archive.TimeFormat))
+		s.restores("", "--to-time", ranges[0].From.Format(archiveapi.TimeFormat))
 		s.restores("abcdefg", "--to-time", ranges[0].To.Format(time.RFC3339Nano))
 	}
 	s.verify(0, "checksums, pg_verifybackup, replay")
@@ -172,7 +173,7 @@ func testDestination(t *testing.T, s *site) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	_, err := restore.Run(ctx, s.store, restore.Options{Dir: dir, BinDir: s.install.BinDir, Progress: func(p archive.Progress) {
+	_, err := restore.Run(ctx, s.store, restore.Options{Dir: dir, BinDir: s.install.BinDir, Progress: func(p archiveapi.Progress) {
 		if p.Phase == "replaying WAL" {
 			cancel()
 		}
@@ -330,7 +331,7 @@ func TestRestoreReadsFoldedWAL(t *testing.T) {
 	}
 	p.shipped()
 	for at, want := range map[time.Time]int{target: 20, {}: 90} {
-		r, err := restore.Run(t.Context(), s.store, restore.Options{Dir: s.newPath(), BinDir: s.install.BinDir, Target: restore.Target{Time: at}})
+		r, err := restore.Run(t.Context(), s.store, restore.Options{Dir: s.newPath(), BinDir: s.install.BinDir, Target: archiveapi.Target{Time: at}})
 		check(t, err)
 		equal(t, "entries", len(s.start(r.Dir).ledger()), want)
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -24,10 +25,6 @@ type Retention struct {
 	Verified string
 	InUse    string // a backup that is being verified
 }
-
-// VerifiedHold is how long all WAL stays after the last verified backup. It allows for a monthly
-// verification. The backup itself stays until a newer one passes.
-const VerifiedHold = 35 * 24 * time.Hour
 
 // abandonedAfter is how long an unfinished backup may go without a new object.
 const abandonedAfter = 24 * time.Hour
@@ -189,7 +186,7 @@ func (c *Catalog) retainedBecause(r Retention, i int, now time.Time) string {
 func (c *Catalog) holdOfVerified(i int, now time.Time) hold {
 	const until = "it is the last verified backup, and stays until a newer one passes `holdfast backup verify`"
 	b := c.Backups[i]
-	end := b.EndTime.Add(VerifiedHold)
+	end := b.EndTime.Add(archiveapi.VerifiedHold)
 	switch {
 	case b.alone:
 	case slices.ContainsFunc(c.Backups[i+1:], func(n Backup) bool { return n.Doubt() != "" }):

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -143,9 +144,9 @@ func TestHoldOfTheLastVerifiedBackup(t *testing.T) {
 		segments int
 	}{
 		"recent":            {hour(40), nil, "", 10},
-		"expired":           {hour(10).Add(VerifiedHold), nil, "", 18},
-		"a newer one fails": {hour(10).Add(VerifiedHold), &Verification{}, "", 10},
-		"being verified":    {hour(10).Add(VerifiedHold), nil, hour(10).Format(idFormat), 10},
+		"expired":           {hour(10).Add(archiveapi.VerifiedHold), nil, "", 18},
+		"a newer one fails": {hour(10).Add(archiveapi.VerifiedHold), &Verification{}, "", 10},
+		"being verified":    {hour(10).Add(archiveapi.VerifiedHold), nil, hour(10).Format(idFormat), 10},
 	} {
 		catalog := syntheticCatalog([]int{10, 20, 30})
 		catalog.Backups[0].Verification, catalog.Backups[2].Verification = &Verification{OK: true}, c.newest

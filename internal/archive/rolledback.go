@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -23,7 +24,7 @@ const minUndoTime = 24 * time.Hour
 // Rollback is the end of a history, from which a cluster was about to roll back. If that rollback
 // was abandoned or undone, the cluster's history includes it.
 type Rollback struct {
-	Tip
+	archiveapi.Tip
 	Backup string `json:"backup"` // from which it can be restored
 }
 
@@ -72,13 +73,13 @@ func (c *Catalog) Undoable() []Rollback {
 
 // MissingEnd returns the end that a rollback has recorded for the catalog's timeline, if the WAL no
 // longer reaches it. Nobody can upload that again.
-func (c *Catalog) MissingEnd() (_ Tip, missing bool) {
+func (c *Catalog) MissingEnd() (_ archiveapi.Tip, missing bool) {
 	for _, r := range slices.Backward(parseRollbacks(c.lost)) {
 		if r.Timeline == c.Timeline() && r.End > c.WAL.End {
 			return r.Tip, true
 		}
 	}
-	return Tip{}, false
+	return archiveapi.Tip{}, false
 }
 
 // TimelineAt returns the timeline that leads through the cluster's state at t, or 0 if the catalog's does.

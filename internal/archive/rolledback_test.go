@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -21,7 +22,7 @@ func forkAt(t xlog.Timeline, segment int) cluster.Branch {
 
 // rollbackAt is the record of a timeline that ends in segment n at hour n, with the backup of hour 10.
 func rollbackAt(t xlog.Timeline, n int) Rollback {
-	return Rollback{Tip{t, lsnAt(n), hour(n)}, hour(10).Format(idFormat)}
+	return Rollback{archiveapi.Tip{t, lsnAt(n), hour(n)}, hour(10).Format(idFormat)}
 }
 
 // rolledBackCatalog is syntheticCatalog with further timelines, which reach segment 39 too, and with
@@ -171,7 +172,7 @@ func TestGivenUpWALGoesWithTheLastBackupThatLeadsThere(t *testing.T) {
 		}, 30},
 		"no backup is healthy": {func(c *Catalog) { c.Backups = nil }, 0},
 	} {
-		catalog := rolledBackCatalog(t, []int{10, 30}, []cluster.Branch{forkAt(2, 15)}, Rollback{Tip{1, lsnAt(39), hour(20)}, hour(10).Format(idFormat)})
+		catalog := rolledBackCatalog(t, []int{10, 30}, []cluster.Branch{forkAt(2, 15)}, Rollback{archiveapi.Tip{1, lsnAt(39), hour(20)}, hour(10).Format(idFormat)})
 		c.change(catalog)
 		p, err := catalog.PlanPrune(Retention{Backups: 1}, now)
 		must(t, err)
@@ -187,20 +188,20 @@ func TestGivenUpWALGoesWithTheLastBackupThatLeadsThere(t *testing.T) {
 }
 
 func TestOnlyTheRecordedTipIsGivenUp(t *testing.T) {
-	tip := Tip{Timeline: 2, End: 1000}
+	tip := archiveapi.Tip{Timeline: 2, End: 1000}
 	for name, c := range map[string]struct {
-		givenUp Tip
+		givenUp archiveapi.Tip
 		found   Comparison
 		want    Relation
 	}{
 		"the recorded tip":  {tip, Comparison{Relation: Forked, Tip: tip}, Contained},
-		"a part of it":      {tip, Comparison{Relation: Forked, Tip: Tip{Timeline: 2, End: 999}}, Contained},
-		"later WAL":         {tip, Comparison{Relation: Forked, Tip: Tip{Timeline: 2, End: 1001}}, Forked},
-		"an older timeline": {tip, Comparison{Relation: Forked, Tip: Tip{Timeline: 1, End: 1000}}, Forked},
-		"a newer timeline":  {tip, Comparison{Relation: Forked, Tip: Tip{Timeline: 3, End: 1000}}, Forked},
+		"a part of it":      {tip, Comparison{Relation: Forked, Tip: archiveapi.Tip{Timeline: 2, End: 999}}, Contained},
+		"later WAL":         {tip, Comparison{Relation: Forked, Tip: archiveapi.Tip{Timeline: 2, End: 1001}}, Forked},
+		"an older timeline": {tip, Comparison{Relation: Forked, Tip: archiveapi.Tip{Timeline: 1, End: 1000}}, Forked},
+		"a newer timeline":  {tip, Comparison{Relation: Forked, Tip: archiveapi.Tip{Timeline: 3, End: 1000}}, Forked},
 		"other WAL":         {tip, Comparison{Relation: Conflict, Tip: tip}, Conflict},
 		"nothing compared":  {tip, Comparison{Relation: Unknown, Tip: tip}, Unknown},
-		"no rollback":       {Tip{}, Comparison{Relation: Forked, Tip: tip}, Forked},
+		"no rollback":       {archiveapi.Tip{}, Comparison{Relation: Forked, Tip: tip}, Forked},
 	} {
 		if got := (Standing{GivenUp: c.givenUp}).Judge(c.found); got.Relation != c.want || got.Tip != c.found.Tip {
 			t.Errorf("%s: %+v, want relation %d", name, got, c.want)
@@ -210,7 +211,7 @@ func TestOnlyTheRecordedTipIsGivenUp(t *testing.T) {
 
 // A rollback that was abandoned has left its record, and a forced failover then loses the same commits.
 func TestRecordOfARollbackHidesNoLoss(t *testing.T) {
-	tip := Tip{1, firstSegment.Start + 3, hour(2)}
+	tip := archiveapi.Tip{1, firstSegment.Start + 3, hour(2)}
 	for name, c := range map[string]struct {
 		rolledBack []xlog.Timeline
 		want       int

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
@@ -42,8 +43,8 @@ func TestFirstCommitIsOffered(t *testing.T) {
 	want := p.lsn()
 	p.sql("SELECT pg_switch_wal()")
 	p.write("b")
-	var first atomic.Pointer[archive.ColdStart]
-	p.startShipping(ship.Config{Began: began, Committed: func(s archive.ColdStart) { first.CompareAndSwap(nil, &s) }}).shipped()
+	var first atomic.Pointer[archiveapi.ColdStart]
+	p.startShipping(ship.Config{Began: began, Committed: func(s archiveapi.ColdStart) { first.CompareAndSwap(nil, &s) }}).shipped()
 	if got := first.Load(); got.End <= began || got.End > want {
 		t.Errorf("the first commit that was offered ends at %s, want one from %s to %s", got.End, began, want)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
@@ -140,7 +141,7 @@ func TestVerifyIsNotKeptOut(t *testing.T) {
 	defer cancel()
 	var mu sync.Mutex
 	phases := map[string]bool{}
-	v, err := restore.Verify(ctx, p.store, restore.VerifyOptions{Options: restore.Options{Dir: p.mkdir(), BinDir: p.install.BinDir, Progress: func(p archive.Progress) {
+	v, err := restore.Verify(ctx, p.store, restore.VerifyOptions{Options: restore.Options{Dir: p.mkdir(), BinDir: p.install.BinDir, Progress: func(p archiveapi.Progress) {
 		mu.Lock()
 		defer mu.Unlock()
 		phases[p.Phase] = true
@@ -179,7 +180,7 @@ func TestPruneBoundsTheHoldOfTheVerifiedBackup(t *testing.T) {
 	equal(t, "gaps within the hold", len(s.catalog().WAL.Gaps(verified.BeginLSN)), 0)
 
 	prune := func() {
-		plan, err := s.catalog().PlanPrune(archive.Retention{Backups: 1}, time.Now().Add(archive.VerifiedHold))
+		plan, err := s.catalog().PlanPrune(archive.Retention{Backups: 1}, time.Now().Add(archiveapi.VerifiedHold))
 		check(t, err)
 		check(t, s.store.Prune(t.Context(), plan))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -84,7 +85,7 @@ func (a *Archive) checkUnclaimed(ctx context.Context, s xlog.Segment, sum string
 		return err
 	}
 	if have := x.segments[s].sha256; have != "" && have != sum {
-		return &Divergence{Tip: x.Tip()}
+		return &archiveapi.Divergence{Tip: x.Tip()}
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
@@ -49,14 +50,14 @@ func (w *world) ship() { w.primary.startShipping(ship.Config{CheckInterval: 50 *
 
 // meanwhile is something that happens once during a backup.
 type meanwhile struct {
-	when func(archive.Progress) bool
+	when func(archiveapi.Progress) bool
 	do   func()
 }
 
-func whileReading(p archive.Progress) bool { return p.Phase == "copying data" }
+func whileReading(p archiveapi.Progress) bool { return p.Phase == "copying data" }
 
 // afterReading is when only a few small files are left.
-func afterReading(p archive.Progress) bool { return whileReading(p) && p.Total-p.Done < 64<<10 }
+func afterReading(p archiveapi.Progress) bool { return whileReading(p) && p.Total-p.Done < 64<<10 }
 
 func (w *world) tryBackUp(member *server, incremental bool, events ...meanwhile) (b archive.Backup, err error) {
 	if member == w.standby && !w.detached {
@@ -66,7 +67,7 @@ func (w *world) tryBackUp(member *server, incremental bool, events ...meanwhile)
 	// The events run on this goroutine, which alone may fail the test.
 	happened, resume := make(chan func()), make(chan struct{})
 	o := basebackup.Options{SwitchWAL: w.primary.SwitchWAL, Incremental: incremental, Repaired: w.repaired, Member: member.Socket, Jobs: 1}
-	o.Progress = func(p archive.Progress) {
+	o.Progress = func(p archiveapi.Progress) {
 		if len(events) > 0 && events[0].when(p) {
 			happened <- events[0].do
 			events = events[1:]
@@ -189,7 +190,7 @@ func (w *world) rollBack() {
 	w.t.Log("rollback to", to)
 	w.primary.shipped()
 	w.primary.stopShipping()
-	r, err := restore.Run(w.t.Context(), w.store, restore.Options{Dir: w.newPath(), BinDir: w.install.BinDir, Target: restore.Target{LSN: to}})
+	r, err := restore.Run(w.t.Context(), w.store, restore.Options{Dir: w.newPath(), BinDir: w.install.BinDir, Target: archiveapi.Target{LSN: to}})
 	check(w.t, err)
 	w.retire(w.primary)
 	w.retire(w.standby)
@@ -307,7 +308,7 @@ func (w *world) check(member *server) {
 	}
 	w.primary.sql("SELECT pg_switch_wal()")
 	w.primary.shipped()
-	r, err := restore.Run(w.t.Context(), w.store, restore.Options{Dir: w.newPath(), BinDir: w.install.BinDir, Backup: w.last.ID, Target: restore.Target{LSN: end}})
+	r, err := restore.Run(w.t.Context(), w.store, restore.Options{Dir: w.newPath(), BinDir: w.install.BinDir, Backup: w.last.ID, Target: archiveapi.Target{LSN: end}})
 	check(w.t, err)
 	w.compareCopies(r.Dir, plain)
 	w.remove(r.Dir)

@@ -4,9 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -15,32 +15,13 @@ import (
 // This file keeps an archive to one writer. A copy of a host has the cluster's identity, so only
 // its WAL, or the answer of the running writer, can tell the two apart.
 
-// ErrDiverged means that a server was deposed, came back from an older image, or is a copy.
-var ErrDiverged = errors.New("the archive has WAL that this server does not")
-
-// Divergence says why a primary must not write to the archive. It matches ErrDiverged.
-type Divergence struct {
-	Tip
-	Rival bool `json:"rival,omitempty"` // another writer was seen alive
-}
-
-func (d *Divergence) Error() string {
-	if d.Rival {
-		return "another copy of this cluster writes to the archive"
-	}
-	return fmt.Sprintf("%v, up to %s on timeline %d", ErrDiverged, d.Reach(), d.Timeline)
-}
-
-// Is makes a Divergence match ErrDiverged.
-func (*Divergence) Is(target error) bool { return target == ErrDiverged }
-
 // Standing is what a cluster knows about its right to write to the archive. The zero value means
 // that a running agent has seen the cluster write there.
 type Standing struct {
-	Cold    bool          // no running agent has seen that, so the disks may be older images
-	Forced  xlog.Timeline // the newest timeline that an operator began with consent to lose commits
-	Refused *Divergence   // an earlier refusal
-	GivenUp Tip           // the end of the history that the last rollback has replaced
+	Cold    bool                   // no running agent has seen that, so the disks may be older images
+	Forced  xlog.Timeline          // the newest timeline that an operator began with consent to lose commits
+	Refused *archiveapi.Divergence // an earlier refusal
+	GivenUp archiveapi.Tip         // the end of the history that the last rollback has replaced
 }
 
 // Judge returns c without the loss that a rollback was confirmed for.
@@ -130,7 +111,7 @@ const (
 
 // AskWriter waits for a sign of a writer that looks at this interval. Of several that ask at
 // once, the last goes first.
-func (a *Archive) AskWriter(ctx context.Context, id Identity, tip Tip, interval time.Duration) (Life, error) {
+func (a *Archive) AskWriter(ctx context.Context, id Identity, tip archiveapi.Tip, interval time.Duration) (Life, error) {
 	stale, err := a.ReadQuestion(ctx)
 	for own, now := (Question{ID: rand.Text()}), stale; err == nil && now != own; {
 		if err = putJSON(ctx, a, writerKey, own); errors.Is(err, bucket.ErrDenied) { // growth is all that can be seen

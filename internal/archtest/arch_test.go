@@ -125,6 +125,21 @@ func TestProxySharesOnlyItsProtocol(t *testing.T) {
 	}
 }
 
+// TestAPIHasOnlyTheArchivesTypes keeps the code that restores and deletes out of every client.
+func TestAPIHasOnlyTheArchivesTypes(t *testing.T) {
+	const types = "internal/archive/archiveapi"
+	for _, p := range packages(t) {
+		if !within(p.ImportPath, "internal/node/api") && !within(p.ImportPath, types) {
+			continue
+		}
+		for _, i := range p.Imports {
+			if within(i, "internal/archive") && !within(i, types) || within(i, "internal/infra/bucket") {
+				t.Errorf("%s imports %s: move the type to %s", p.ImportPath, i, types)
+			}
+		}
+	}
+}
+
 // TestLayers: shared libraries know no job, and clients do not link the agent.
 func TestLayers(t *testing.T) {
 	runsAgent := []string{"internal/cli", "internal/provision/localcluster", "internal/node/maintenance", "internal/testutil"}

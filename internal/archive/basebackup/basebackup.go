@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/datafiles"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -163,7 +164,7 @@ func (j *job) start(ctx context.Context) (*datafiles.Listing, error) {
 	b.Skipped = listing.Skipped
 	for _, t := range listing.Tablespaces {
 		name := cmp.Or(j.server.expected[xlog.Relation{Tablespace: t.OID}].name, fmt.Sprint(t.OID))
-		b.Tablespaces = append(b.Tablespaces, archive.Tablespace{Name: name, OID: t.OID, Location: t.Location})
+		b.Tablespaces = append(b.Tablespaces, archiveapi.Tablespace{Name: name, OID: t.OID, Location: t.Location})
 	}
 	return listing, nil
 }

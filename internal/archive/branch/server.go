@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
@@ -65,7 +66,7 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, options Optio
 		return err
 	}
 	if o.Progress != nil {
-		o.Progress(archive.Progress{Phase: "scrubbing"})
+		o.Progress(archiveapi.Progress{Phase: "scrubbing"})
 	}
 	if err := s.run(ctx, b.Dir); err != nil {
 		return err

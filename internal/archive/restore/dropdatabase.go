@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -22,8 +23,8 @@ type dropTracker struct {
 var firstMarking = map[int]int{13: 130012, 14: 140009, 15: 150004}
 
 // stopAt is t.stopAt, moved back before a drop in progress. It must see every record.
-func (d *dropTracker) stopAt(t Target, r xlog.Record) xlog.LSN {
-	stop := t.stopAt(r)
+func (d *dropTracker) stopAt(t archiveapi.Target, r xlog.Record) xlog.LSN {
+	stop := stopAt(t, r)
 	switch _, commit := r.CommitTime(); {
 	case stop != 0 && d.targetDrop != 0:
 		return d.targetDrop

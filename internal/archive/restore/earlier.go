@@ -6,13 +6,14 @@ import (
 	"fmt"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 )
 
 // ChooseArchive follows the major upgrades that have ended the named archive. It returns the latest
 // archive, unless o names a backup, a timeline or a target that only an earlier one has.
 func ChooseArchive(ctx context.Context, named *archive.Archive, o Options) (*archive.Archive, error) {
 	latest, err := named.Latest(ctx)
-	wantsLatest := o.Backup == "" && o.Timeline == 0 && o.Target == Target{}
+	wantsLatest := o.Backup == "" && o.Timeline == 0 && o.Target == archiveapi.Target{}
 	if err != nil || latest == named || wantsLatest {
 		return latest, err
 	}
@@ -46,11 +47,11 @@ func find(ctx context.Context, a *archive.Archive, o Options) error {
 
 // withEarlierArchive adds to a failed plan's error where the target is, if that may precede a
 // major upgrade. Each major version has its own archive.
-func withEarlierArchive(ctx context.Context, a *archive.Archive, c *archive.Catalog, t Target, err error) error {
-	if t == (Target{}) && errors.Is(err, errNoBackups) {
+func withEarlierArchive(ctx context.Context, a *archive.Archive, c *archive.Catalog, t archiveapi.Target, err error) error {
+	if t == (archiveapi.Target{}) && errors.Is(err, errNoBackups) {
 		return withStateBeforeUpgrade(ctx, a, err)
 	}
-	if t == (Target{}) || !errors.Is(err, ErrUnreachable) && !errors.Is(err, archive.ErrNoBackup) || covers(c, t) {
+	if t == (archiveapi.Target{}) || !errors.Is(err, ErrUnreachable) && !errors.Is(err, archive.ErrNoBackup) || covers(c, t) {
 		return err
 	}
 	for _, old := range a.Predecessors(ctx) {
@@ -75,7 +76,7 @@ func withStateBeforeUpgrade(ctx context.Context, a *archive.Archive, err error) 
 }
 
 // covers reports whether a time or an LSN comes after the end of the first backup.
-func covers(c *archive.Catalog, t Target) bool {
+func covers(c *archive.Catalog, t archiveapi.Target) bool {
 	if len(c.Backups) == 0 {
 		return false
 	}

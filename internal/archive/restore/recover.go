@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -139,7 +140,7 @@ func (j *job) addWarnings() {
 	}
 	var told []xlog.Timeline
 	for _, l := range j.catalog.Lost {
-		if j.Target == (Target{}) && l.Timeline < j.history.Timeline() {
+		if j.Target == (archiveapi.Target{}) && l.Timeline < j.history.Timeline() {
 			j.warn("the cluster went on without commits up to %s. To restore them, add --timeline %d.", l.Reach(), l.Timeline)
 			told = append(told, l.Timeline)
 		}
@@ -150,7 +151,7 @@ func (j *job) addWarnings() {
 			return ancestor.Timeline <= r.Timeline && r.Timeline < j.history[i+1].Timeline
 		})
 		if last.After(j.result.LastCommit) && last.After(j.backup.EndTime) && !rolledBack && !slices.Contains(told, ancestor.Timeline) {
-			j.warn("a failover abandoned later commits, up to %s. To restore them, add --timeline %d.", last.Local().Format(archive.TimeFormat), ancestor.Timeline)
+			j.warn("a failover abandoned later commits, up to %s. To restore them, add --timeline %d.", last.Local().Format(archiveapi.TimeFormat), ancestor.Timeline)
 		}
 	}
 }

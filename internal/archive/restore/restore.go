@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
@@ -25,7 +26,7 @@ import (
 type Options struct {
 	Dir      string // missing or empty, unless Delta is set
 	Delta    bool   // repair a stopped data directory of the same cluster in place; only for Run
-	Target   Target
+	Target   archiveapi.Target
 	Backup   string        // ID; default: the newest that precedes the target
 	Timeline xlog.Timeline // default: the latest
 
@@ -50,19 +51,19 @@ func (o Options) jobs() int { return cmp.Or(max(o.Jobs, 0), min(max(runtime.GOMA
 
 // Result describes a restored data directory.
 type Result struct {
-	Dir         string               `json:"directory"`
-	Backup      string               `json:"backup"`
-	EndLSN      xlog.LSN             `json:"end_lsn"`
-	Timeline    xlog.Timeline        `json:"timeline"`              // on which the directory continues
-	LastCommit  time.Time            `json:"last_commit,omitzero"`  // zero if none followed the backup's start
-	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"` // with their new locations
-	BinDir      string               `json:"postgres_bin"`
-	OSUser      string               `json:"os_user"`
-	Notes       []string             `json:"notes,omitempty"`    // changes that the user should know of
-	Warnings    []string             `json:"warnings,omitempty"` // reasons to doubt the data
-	Losses      Losses               `json:"losses,omitempty"`   // the warnings that the user must accept
-	Resume      []Statement          `json:"resume,omitempty"`   // undoes Options.PauseJobs
-	Delta       *DeltaResult         `json:"delta,omitempty"`    // if an existing directory was repaired
+	Dir         string                  `json:"directory"`
+	Backup      string                  `json:"backup"`
+	EndLSN      xlog.LSN                `json:"end_lsn"`
+	Timeline    xlog.Timeline           `json:"timeline"`              // on which the directory continues
+	LastCommit  time.Time               `json:"last_commit,omitzero"`  // zero if none followed the backup's start
+	Tablespaces []archiveapi.Tablespace `json:"tablespaces,omitempty"` // with their new locations
+	BinDir      string                  `json:"postgres_bin"`
+	OSUser      string                  `json:"os_user"`
+	Notes       []string                `json:"notes,omitempty"`    // changes that the user should know of
+	Warnings    []string                `json:"warnings,omitempty"` // reasons to doubt the data
+	Losses      archiveapi.Losses       `json:"losses,omitempty"`   // the warnings that the user must accept
+	Resume      []Statement             `json:"resume,omitempty"`   // undoes Options.PauseJobs
+	Delta       *DeltaResult            `json:"delta,omitempty"`    // if an existing directory was repaired
 
 	Limits wal.Limits `json:"-"` // the highest in the replayed WAL; only from Standby
 }
@@ -85,7 +86,7 @@ func Run(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
 // primary's configuration, standby.signal, and in pg_wal the archived segments
 // since. The standby must stream from Result.EndLSN on. o.Target is ignored.
 func Seed(ctx context.Context, a *archive.Archive, o Options) (Result, error) {
-	o.Target = Target{}
+	o.Target = archiveapi.Target{}
 	return execute(ctx, a, o, func(j *job) []step {
 		return []step{j.claim, j.extract, j.completeDirs, j.fillWAL, j.commit}
 	})
@@ -134,7 +135,7 @@ func execute(ctx context.Context, a *archive.Archive, o Options, steps func(*job
 
 // warnOfLaterCommits looks for signs that the cluster went on elsewhere.
 func (j *job) warnOfLaterCommits(ctx context.Context) {
-	toLatest := j.Target == (Target{})
+	toLatest := j.Target == (archiveapi.Target{})
 	if next, err := j.archive.Successor(ctx); err != nil {
 		j.warn("%v", err)
 	} else if next != "" && toLatest {
@@ -143,7 +144,7 @@ func (j *job) warnOfLaterCommits(ctx context.Context) {
 	if q, _ := j.archive.ReadQuestion(ctx); q.Refused && !q.Answered {
 		const text = "since this archive's last commit, its cluster has run with another history, as after a revert to disk images. Those commits are not here: see `holdfast status`, and the cluster's present archive.url."
 		if toLatest {
-			j.lose(OtherHistory, text)
+			j.lose(archiveapi.OtherHistory, text)
 		} else {
 			j.warn(text)
 		}
@@ -234,21 +235,21 @@ func newJob(ctx context.Context, a *archive.Archive, c *archive.Catalog, o Optio
 	if j.newest.ID != j.backup.ID {
 		j.note("Backup %s was not used: %s.", j.newest.ID, j.newest.Doubt())
 	}
-	if end, missing := c.MissingEnd(); missing && o.Target == (Target{}) {
-		j.lose(MissingWAL, "timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
-	} else if fork := forkAfter(ctx, a, c); fork > c.WAL.End && o.Target == (Target{}) {
-		j.lose(MissingWAL, "timeline %d went on to LSN %s, where a later one began, but the archive has no WAL after LSN %s.", c.Timeline(), fork, c.WAL.End)
+	if end, missing := c.MissingEnd(); missing && o.Target == (archiveapi.Target{}) {
+		j.lose(archiveapi.MissingWAL, "timeline %d had commits up to %s, but the archive has lost its WAL after LSN %s.", end.Timeline, end.Reach(), c.WAL.End)
+	} else if fork := forkAfter(ctx, a, c); fork > c.WAL.End && o.Target == (archiveapi.Target{}) {
+		j.lose(archiveapi.MissingWAL, "timeline %d went on to LSN %s, where a later one began, but the archive has no WAL after LSN %s.", c.Timeline(), fork, c.WAL.End)
 	}
 	if why := j.backup.Suspect; why != "" {
-		j.lose(SuspectBackup, "backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
+		j.lose(archiveapi.SuspectBackup, "backup %s may hold damaged pages, so rows may be missing or wrong: %s", j.backup.ID, why)
 	}
 	if v := j.backup.Verification; v != nil && !v.OK {
 		const text = "backup %s failed its last verification. Check the data, or choose another with --backup."
 		// A restore checks every object that it reads, so one that reaches its target has met no damaged one.
-		if v.Failure == "" && o.Target != (Target{}) {
+		if v.Failure == "" && o.Target != (archiveapi.Target{}) {
 			j.warn(text, j.backup.ID)
 		} else {
-			j.lose(FailedVerification, text, j.backup.ID)
+			j.lose(archiveapi.FailedVerification, text, j.backup.ID)
 		}
 	}
 	return j, nil

@@ -5,28 +5,13 @@ import (
 	"fmt"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-// Location is a target as several hosts can restore it alike.
-type Location struct {
-	Backup   string        `json:"backup"`
-	Follow   xlog.Timeline `json:"follow"`   // for Options.Timeline
-	Timeline xlog.Timeline `json:"timeline"` // at Stop
-	Stop     xlog.LSN      `json:"stop_lsn"`
-	Highest  xlog.Timeline `json:"highest_timeline"` // in the archive
-
-	BackupBytes int64                `json:"backup_bytes"`
-	WALBytes    int64                `json:"wal_bytes"` // to replay
-	Tablespaces []archive.Tablespace `json:"tablespaces,omitempty"`
-	Notes       []string             `json:"notes,omitempty"`
-	Warnings    []string             `json:"warnings,omitempty"`
-	Losses      Losses               `json:"losses,omitempty"`
-}
-
 // Locate finds o.Target, and writes nothing.
-func Locate(ctx context.Context, a *archive.Archive, o Options) (Location, error) {
+func Locate(ctx context.Context, a *archive.Archive, o Options) (archiveapi.Location, error) {
 	ctx = o.Progress.WaitOutOutages(ctx, o.Wait)
 	j, err := planJob(ctx, a, o)
 	if err == nil {
@@ -34,9 +19,9 @@ func Locate(ctx context.Context, a *archive.Archive, o Options) (Location, error
 	}
 	if err != nil {
 		offerEarlierBackup(ctx, a, o, err)
-		return Location{}, err
+		return archiveapi.Location{}, err
 	}
-	l := Location{Backup: j.backup.ID, Follow: j.Timeline, Timeline: j.history.Timeline(), Stop: j.stop, Highest: j.stream.HighestTimeline(),
+	l := archiveapi.Location{Backup: j.backup.ID, Follow: j.Timeline, Timeline: j.history.Timeline(), Stop: j.stop, Highest: j.stream.HighestTimeline(),
 		BackupBytes: j.backup.Size, WALBytes: int64(j.stop - j.backup.BeginLSN), Tablespaces: j.backup.Tablespaces, Notes: j.result.Notes, Warnings: j.result.Warnings, Losses: j.result.Losses}
 	if l.Follow == 0 {
 		l.Follow = j.stream.LatestTimeline()

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 )
 
@@ -39,7 +39,7 @@ func (j *job) claimTablespaces(ctx context.Context) error {
 	return nil
 }
 
-func (j *job) linkTablespace(t archive.Tablespace) error {
+func (j *job) linkTablespace(t archiveapi.Tablespace) error {
 	link := tablespaceLink(t.OID)
 	_ = j.data.Remove(link) // the empty directory of an in-place tablespace
 	if err := j.data.Symlink(t.Location, link); err != nil {
@@ -55,7 +55,7 @@ func (j *job) moveOut(ctx context.Context, oid uint32) error {
 	if info, err := j.data.Lstat(link); errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir() {
 		return nil // dropped again, or already in the backup
 	}
-	t := archive.Tablespace{Name: fmt.Sprint(oid), OID: oid, Location: cmp.Or(j.Tablespaces[fmt.Sprint(oid)], fmt.Sprint(j.TablespacePrefix, oid))}
+	t := archiveapi.Tablespace{Name: fmt.Sprint(oid), OID: oid, Location: cmp.Or(j.Tablespaces[fmt.Sprint(oid)], fmt.Sprint(j.TablespacePrefix, oid))}
 	if err := j.claimDir(ctx, oid, t.Location); err != nil {
 		return fmt.Errorf("tablespace %d: %w", oid, err)
 	}
@@ -75,7 +75,7 @@ func (j *job) moveOut(ctx context.Context, oid uint32) error {
 
 // forgetDroppedTablespaces removes the directories of tablespaces that replay has dropped.
 func (j *job) forgetDroppedTablespaces() (err error) {
-	j.result.Tablespaces = slices.DeleteFunc(j.result.Tablespaces, func(t archive.Tablespace) bool {
+	j.result.Tablespaces = slices.DeleteFunc(j.result.Tablespaces, func(t archiveapi.Tablespace) bool {
 		if _, statErr := j.data.Lstat(tablespaceLink(t.OID)); !errors.Is(statErr, fs.ErrNotExist) {
 			return false
 		}

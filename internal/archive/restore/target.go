@@ -10,39 +10,17 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
-// Target is the point to restore. At most one field is set; none means the
-// latest archived commit.
-type Target struct {
-	Time      time.Time // stop before the first commit after this time
-	LSN       xlog.LSN  // replay the records that end at or before this position
-	Name      string    // the latest pg_create_restore_point with this name
-	BeforeXID uint32    // stop just before this transaction commits
-}
-
 // ErrUnreachable means that the archive is intact but does not contain the target.
 var ErrUnreachable = errors.New("cannot restore")
 
-func (t Target) String() string {
-	switch {
-	case !t.Time.IsZero():
-		return t.Time.Format(archive.TimeFormat)
-	case t.LSN != 0:
-		return "LSN " + t.LSN.String()
-	case t.Name != "":
-		return fmt.Sprintf("restore point %q", t.Name)
-	case t.BeforeXID != 0:
-		return fmt.Sprintf("just before transaction %d", t.BeforeXID)
-	}
-	return "the latest commit"
-}
-
 // stopAt returns where replay must end if r is the target, and otherwise 0.
-func (t Target) stopAt(r xlog.Record) xlog.LSN {
+func stopAt(t archiveapi.Target, r xlog.Record) xlog.LSN {
 	at, commit := r.CommitTime()
 	switch {
 	case commit && !t.Time.IsZero() && at.After(t.Time), t.BeforeXID != 0 && r.Commits(t.BeforeXID):
@@ -167,7 +145,7 @@ func (p *planner) gapError(b archive.Backup, g archive.Gap) error {
 	switch {
 	case g.Start < b.EndLSN:
 		return fmt.Errorf("%w, and backup %s needs it; choose another backup with --backup", g.Damage(), b.ID)
-	case (g.Recorded || b.StandsAlone()) && p.Target != Target{}:
+	case (g.Recorded || b.StandsAlone()) && p.Target != archiveapi.Target{}:
 		return p.unreachable("the archive has no WAL there")
 	}
 	return fmt.Errorf("%w; to restore up to the gap, add --to-lsn %s", g.Damage(), g.Start)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
@@ -175,7 +176,7 @@ func (v *verifier) trialRestore(ctx context.Context, b archive.Backup) (err erro
 	if end < v.catalog.WAL.End {
 		v.skip(fmt.Sprintf("replay after %s: the archive has a gap there", end))
 	}
-	o.Backup, o.Target, o.Tablespaces, o.TablespacePrefix = b.ID, Target{LSN: end}, nil, ""
+	o.Backup, o.Target, o.Tablespaces, o.TablespacePrefix = b.ID, archiveapi.Target{LSN: end}, nil, ""
 	o.Dir = filepath.Join(cmp.Or(o.Dir, "/var/tmp"), "holdfast-verify-"+rand.Text()[:8], "data")
 	j, err := newJob(ctx, v.archive, v.catalog, o)
 	if err != nil {

@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // ErrSuperseded means that this server was deposed, was rolled back to an
 // earlier state, or is a copy. The shipper then writes no WAL.
-var ErrSuperseded = archive.ErrDiverged
+var ErrSuperseded = archiveapi.ErrDiverged
 
 const (
 	// compareAgain is how often a refused shipper lists the archive.
@@ -41,9 +42,9 @@ func (s *Shipper) admit(ctx context.Context, x *archive.Index, dir walDir) error
 	switch standing.Admit(c) {
 	case archive.Refuse:
 		if standing.Refused != nil && standing.Refused.Rival {
-			return &archive.Divergence{Tip: c.Tip, Rival: true}
+			return &archiveapi.Divergence{Tip: c.Tip, Rival: true}
 		}
-		return &archive.Divergence{Tip: c.Tip}
+		return &archiveapi.Divergence{Tip: c.Tip}
 	case archive.Ask:
 		s.cfg.Log.Info("checking that the archive has no other writer")
 		asked := time.Now()
@@ -56,7 +57,7 @@ func (s *Shipper) admit(ctx context.Context, x *archive.Index, dir walDir) error
 			wait.Sleep(ctx, time.Until(s.cfg.PredecessorUntil))
 			return errResume
 		case life != archive.Silent:
-			return &archive.Divergence{Tip: c.Tip, Rival: true}
+			return &archiveapi.Divergence{Tip: c.Tip, Rival: true}
 		}
 	}
 	if c.Relation == archive.Forked {
@@ -87,7 +88,7 @@ func (s *Shipper) Compare(ctx context.Context, a *archive.Archive) (archive.Rela
 }
 
 // refuse records a divergence, and waits until another comparison is worth its listing.
-func (s *Shipper) refuse(ctx context.Context, d *archive.Divergence) {
+func (s *Shipper) refuse(ctx context.Context, d *archiveapi.Divergence) {
 	first := s.Status().Diverged == nil
 	s.update(func(st *Status) { st.Admitted = false })
 	if !s.confirmed(ctx) {

@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
@@ -121,7 +121,7 @@ func (p *poller) observe(durable xlog.LSN) (busy bool) {
 
 func (p *poller) offer(a activity) {
 	if p.cfg.Committed != nil {
-		p.cfg.Committed(archive.ColdStart{Timeline: p.cfg.Timeline, End: a.commitEnd, Commit: a.lastCommit})
+		p.cfg.Committed(archiveapi.ColdStart{Timeline: p.cfg.Timeline, End: a.commitEnd, Commit: a.lastCommit})
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
@@ -58,13 +59,13 @@ type Config struct {
 	// and has yet to fence itself. Its answer is no sign of a copy.
 	PredecessorUntil time.Time
 	// Starts returns those that the cluster remembers. It may be nil.
-	Starts func() []archive.ColdStart
+	Starts func() []archiveapi.ColdStart
 	// RolledBack is as in archive.LocalWAL.
 	RolledBack []xlog.Timeline
 	// Reports returns the damage that readers have found. It may be nil.
-	Reports func() []archive.Report
+	Reports func() []archiveapi.DamageReport
 	// Committed, if set, is offered the latest commit whenever the quorum holds new WAL.
-	Committed func(archive.ColdStart)
+	Committed func(archiveapi.ColdStart)
 	// Began, if known, is where the server started. Committed is first offered a commit soon after it.
 	Began xlog.LSN
 	Log   *slog.Logger
@@ -84,8 +85,8 @@ type Status struct {
 	CaughtUp   bool          // the WAL that the server had at the start has been stored
 	Gaps       []archive.Gap // found by this shipper; each calls for a new base backup
 
-	Admitted bool                // this is the archive's writer
-	Diverged *archive.Divergence // why it must not be
+	Admitted bool                   // this is the archive's writer
+	Diverged *archiveapi.Divergence // why it must not be
 
 	Err          error // why uploads fail, or nil
 	FailingSince time.Time
@@ -148,7 +149,7 @@ func (s *Shipper) Run(ctx context.Context) error {
 		if errors.Is(err, errResume) || ctx.Err() == nil && s.fail(err) {
 			delay = minRetry
 		}
-		if d, ok := errors.AsType[*archive.Divergence](err); ok {
+		if d, ok := errors.AsType[*archiveapi.Divergence](err); ok {
 			s.refuse(ctx, d)
 		}
 		select {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
@@ -92,7 +93,7 @@ func (f *Location) Tell(ctx context.Context, a *archive.Archive, op api.BackupOp
 }
 
 // Divergence returns why this host's cluster keeps out of the archive, or nil.
-func (f *Location) Divergence(a *archive.Archive) *archive.Divergence {
+func (f *Location) Divergence(a *archive.Archive) *archiveapi.Divergence {
 	if c, err := f.configured(); err == nil {
 		return backup.ReadFindings(c.State, strings.TrimRight(a.URL(), "/")).Diverged
 	}
@@ -106,7 +107,7 @@ func (f *Location) CheckOwnArchive(ctx context.Context, a *archive.Archive, cata
 	if err != nil || f.Options.URL != "" || catalog.WAL.End == 0 || localnode.TellPrimary(ctx, c, backup.OpRefresh) == nil {
 		return nil //nolint:nilerr // without a node.yaml, a person has named the archive
 	}
-	life, err := a.AskWriter(ctx, catalog.WAL.Identity, archive.Tip{Timeline: catalog.Timeline(), End: catalog.WAL.End}, archive.WriterCheck)
+	life, err := a.AskWriter(ctx, catalog.WAL.Identity, archiveapi.Tip{Timeline: catalog.Timeline(), End: catalog.WAL.End}, archive.WriterCheck)
 	if err == nil && life != archive.Silent {
 		return command.WithCode(command.ExitRefused, fmt.Errorf("a primary that this host cannot reach writes to %s, so this host may be a copy: prune from a member of that cluster, or name the archive with --from", a.URL()))
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
@@ -147,7 +148,7 @@ func Progress(env command.Env) (report archive.ProgressFunc, done func()) {
 	line := command.NewProgress(env.Stderr)
 	var mu sync.Mutex
 	next := time.Now().Add(2 * time.Second)
-	report = func(p archive.Progress) {
+	report = func(p archiveapi.Progress) {
 		text := p.Phase
 		if p.Total > 0 {
 			text += fmt.Sprintf(": %s of %s %s", units.Bytes(p.Done), units.Bytes(p.Total), PercentDone(p))
@@ -166,7 +167,7 @@ func Progress(env command.Env) (report archive.ProgressFunc, done func()) {
 }
 
 // PercentDone describes progress with a total, such as "(40%, 3m20s left)".
-func PercentDone(p archive.Progress) string {
+func PercentDone(p archiveapi.Progress) string {
 	if p.SecondsLeft == 0 {
 		return fmt.Sprintf("(%d%%)", 100*p.Done/p.Total)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -28,12 +29,12 @@ type Recovery struct {
 func (f *Recovery) RegisterAcceptLoss(cmd *cobra.Command) {
 	cmd.Flags().Func("accept-loss", "succeed despite the known loss of data with this `name`; repeatable", func(text string) error {
 		f.Accept = append(f.Accept, strings.Split(text, ",")...)
-		return restore.CheckLossKinds(f.Accept)
+		return archiveapi.CheckLossKinds(f.Accept)
 	})
 }
 
 // RefuseLosses fails unless every loss is accepted. kept says what the command leaves behind.
-func RefuseLosses(losses restore.Losses, accepted []string, kept string) error {
+func RefuseLosses(losses archiveapi.Losses, accepted []string, kept string) error {
 	left := losses.Except(accepted)
 	if len(left) == 0 {
 		return nil
@@ -95,36 +96,36 @@ func PairsFlag(cmd *cobra.Command, name, usage string) map[string]string {
 // RegisterTarget adds the target flags. An empty value, as from an unset shell
 // variable, is an error and never means the latest commit.
 func (f *Recovery) RegisterTarget(cmd *cobra.Command) {
-	add := func(name, usage, hint string, parse func(string) (restore.Target, error)) {
+	add := func(name, usage, hint string, parse func(string) (archiveapi.Target, error)) {
 		cmd.Flags().Func(name, usage, func(text string) (err error) {
-			if f.Options.Target != (restore.Target{}) {
+			if f.Options.Target != (archiveapi.Target{}) {
 				return errors.New("give only one of --to-time, --to-lsn, --to-name and --before-xid")
 			}
 			f.target = []string{"--" + name, text}
-			if f.Options.Target, err = parse(text); hint != "" && (err != nil || f.Options.Target == restore.Target{}) {
+			if f.Options.Target, err = parse(text); hint != "" && (err != nil || f.Options.Target == archiveapi.Target{}) {
 				return errors.New(hint)
 			}
 			return err
 		})
 	}
-	add("to-time", "restore the commits up to this `time`: \"2026-03-01 14:30\", \"14:30 UTC\", \"10 minutes ago\"", "", func(s string) (restore.Target, error) {
+	add("to-time", "restore the commits up to this `time`: \"2026-03-01 14:30\", \"14:30 UTC\", \"10 minutes ago\"", "", func(s string) (archiveapi.Target, error) {
 		t, err := restore.ParseTime(s, time.Now())
-		return restore.Target{Time: t}, err
+		return archiveapi.Target{Time: t}, err
 	})
-	add("to-lsn", "restore the WAL before this `LSN`", "write an LSN like 0/3000148", func(s string) (restore.Target, error) {
+	add("to-lsn", "restore the WAL before this `LSN`", "write an LSN like 0/3000148", func(s string) (archiveapi.Target, error) {
 		lsn, err := wal.ParseLSN(strings.TrimSpace(s))
-		return restore.Target{LSN: lsn}, err
+		return archiveapi.Target{LSN: lsn}, err
 	})
-	add("to-name", "restore up to the `name` given to pg_create_restore_point()", "the name is empty", func(s string) (restore.Target, error) {
-		return restore.Target{Name: s}, nil
+	add("to-name", "restore up to the `name` given to pg_create_restore_point()", "the name is empty", func(s string) (archiveapi.Target, error) {
+		return archiveapi.Target{Name: s}, nil
 	})
-	add("before-xid", "restore up to just before the commit of this transaction `ID`", "write a transaction ID like 7421", func(s string) (restore.Target, error) {
+	add("before-xid", "restore up to just before the commit of this transaction `ID`", "write a transaction ID like 7421", func(s string) (archiveapi.Target, error) {
 		xid, err := strconv.ParseUint(strings.TrimSpace(s), 10, 64)
-		return restore.Target{BeforeXID: uint32(xid)}, err // WAL has no epoch
+		return archiveapi.Target{BeforeXID: uint32(xid)}, err // WAL has no epoch
 	})
 }
 
-func DescribeTarget(t restore.Target) string {
+func DescribeTarget(t archiveapi.Target) string {
 	text := t.String()
 	if zone, offset := t.Time.Zone(); offset != 0 {
 		text += fmt.Sprintf(" (time zone %s; %s UTC)", cmp.Or(zone, "as given"), t.Time.UTC().Format(time.DateTime))

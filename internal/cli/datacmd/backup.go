@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -35,7 +36,7 @@ type BackupListing struct {
 	NeedsBackup bool               `json:"needs_backup"`
 	Ranges      []archive.Range    `json:"ranges"`
 	Gaps        []archive.Gap      `json:"gaps"`
-	Lost        []archive.Tip      `json:"lost_commits,omitempty"`
+	Lost        []archiveapi.Tip   `json:"lost_commits,omitempty"`
 	RolledBack  []archive.Rollback `json:"rolled_back,omitempty"`
 	Backups     []listedBackup     `json:"backups"`
 }

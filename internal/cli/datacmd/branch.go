@@ -17,6 +17,7 @@ import (
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/branch"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
@@ -95,7 +96,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 				o.Restore.BinDir = from.BinDir(cmd.Context())
 			}
 			// A branch is how people read the commits of a history that their cluster has left.
-			accepted := append(slices.Clip(recovery.Accept), string(restore.OtherHistory))
+			accepted := append(slices.Clip(recovery.Accept), string(archiveapi.OtherHistory))
 			var refused error
 			o.Accept = func(r restore.Result) error {
 				refused = archiveflags.RefuseLosses(r.Losses, accepted, "It was discarded.")

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
@@ -19,7 +20,7 @@ import (
 )
 
 // announceTarget says how the target was understood, before a long wait.
-func announceTarget(env command.Env, a *archive.Archive, t restore.Target) {
+func announceTarget(env command.Env, a *archive.Archive, t archiveapi.Target) {
 	fmt.Fprintf(env.Stderr, "Restoring %s to %s\n", a.URL(), archiveflags.DescribeTarget(t))
 }
 
@@ -123,5 +124,5 @@ func lastCommitText(r restore.Result) string {
 	if r.LastCommit.IsZero() {
 		return "before the backup"
 	}
-	return r.LastCommit.Local().Format(archive.TimeFormat)
+	return r.LastCommit.Local().Format(archiveapi.TimeFormat)
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/provision/clustergen"
@@ -109,7 +109,7 @@ func archiveAdvice(s clustergen.Spec) string {
 }
 
 // firstNodeAction says how the first data directory is made.
-func firstNodeAction(s clustergen.Spec, target restore.Target) string {
+func firstNodeAction(s clustergen.Spec, target archiveapi.Target) string {
 	if s.FromArchive.URL == "" {
 		return "runs initdb"
 	}

@@ -7,7 +7,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
@@ -24,10 +24,10 @@ type rollbackPlan struct {
 	Notes    []string `json:"notes,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	Losses restore.Losses `json:"losses,omitempty"`
+	Losses archiveapi.Losses `json:"losses,omitempty"`
 }
 
-func newRollbackPlan(at restore.Location, members []api.RollbackMember, preview api.Preview) rollbackPlan {
+func newRollbackPlan(at archiveapi.Location, members []api.RollbackMember, preview api.Preview) rollbackPlan {
 	own := members[0].Copy
 	plan := rollbackPlan{To: api.PositionOf(own.End), Backup: own.Backup, Preview: preview, Notes: at.Notes, Losses: at.Losses}
 	ofCopyOnly := slices.DeleteFunc(slices.Clone(own.Warnings), func(text string) bool { return slices.Contains(at.Warnings, text) })

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
@@ -59,11 +59,11 @@ type SharedArchiveStatus struct {
 	Failure       string    `json:"failure,omitempty"`       // why WAL is not archived, as the last primary said
 	Unrestorable  string    `json:"unrestorable,omitempty"`  // why a restore would fail
 
-	Diverged    *archive.Divergence `json:"diverged,omitempty"`       // why the cluster keeps out of the archive
-	LostCommits string              `json:"lost_commits,omitempty"`   // what only the archive has
-	LastLoss    *ArchiveLoss        `json:"last_loss,omitempty"`      // replaced, never changed
-	Starts      []archive.ColdStart `json:"starts,omitempty"`         // replaced, never changed
-	Reports     []archive.Report    `json:"damage_reports,omitempty"` // replaced, never changed
+	Diverged    *archiveapi.Divergence    `json:"diverged,omitempty"`       // why the cluster keeps out of the archive
+	LostCommits string                    `json:"lost_commits,omitempty"`   // what only the archive has
+	LastLoss    *ArchiveLoss              `json:"last_loss,omitempty"`      // replaced, never changed
+	Starts      []archiveapi.ColdStart    `json:"starts,omitempty"`         // replaced, never changed
+	Reports     []archiveapi.DamageReport `json:"damage_reports,omitempty"` // replaced, never changed
 }
 
 // Unarchived says which commits the archive may lack.
@@ -71,7 +71,7 @@ func (x SharedArchiveStatus) Unarchived() string {
 	if x.CompleteUntil.IsZero() {
 		return "the last commits are not known to be archived"
 	}
-	return "commits after " + x.CompleteUntil.Local().Format(archive.TimeFormat) + " are not archived"
+	return "commits after " + x.CompleteUntil.Local().Format(archiveapi.TimeFormat) + " are not archived"
 }
 
 // BackupsNotListed is Shared.Unrestorable until a primary has read the archive. An archive that was in use
@@ -97,7 +97,7 @@ type BackupOp string
 type BackupJob struct {
 	Op   BackupOp       `json:"kind"`
 	Node cluster.NodeID `json:"node"`
-	archive.Progress
+	archiveapi.Progress
 	// ProgramsMB is what PostgreSQL's programs have read and written for it. They report no progress.
 	ProgramsMB int64 `json:"programs_mb,omitempty"`
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 )
 
 // archiveMember is a data member, for Warnings.
@@ -38,7 +38,7 @@ func archiveWarnings(st ArchiveStatus, members []archiveMember) (warnings []stri
 	case st.OnDataDisk:
 		warnings = append(warnings, "the archive is on the primary's data disk: move it to another location, or set archive.copy_to")
 	}
-	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > archive.VerifiedHold && (st.Keep > 0 || st.KeepForSeconds > 0) {
+	if !st.LastVerified.IsZero() && time.Since(st.LastVerified) > archiveapi.VerifiedHold && (st.Keep > 0 || st.KeepForSeconds > 0) {
 		warnings = append(warnings, "the last verified backup is over 35 days old, and stays until a newer one passes: run `holdfast backup verify`")
 	}
 	if st.LastLoss != nil && time.Since(st.LastLoss.At) < lossShownFor {

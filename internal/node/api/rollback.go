@@ -5,8 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 )
@@ -38,14 +37,14 @@ type RollbackRequest struct {
 	Forwarded bool       `json:"forwarded,omitempty"`
 
 	// For RollbackLocate.
-	Target   restore.Target   `json:"target,omitzero"`
-	Timeline cluster.Timeline `json:"timeline,omitempty"`
-	Backup   string           `json:"backup,omitempty"`
+	Target   archiveapi.Target `json:"target,omitzero"`
+	Timeline cluster.Timeline  `json:"timeline,omitempty"`
+	Backup   string            `json:"backup,omitempty"`
 	// AgeIdentity is the private key of an encrypted archive. No agent stores it.
 	AgeIdentity []byte `json:"age_identity,omitempty"`
 
-	Location restore.Location `json:"location,omitzero"`
-	Attempt  string           `json:"attempt,omitempty"` // a member repeats a failed restore only for another one
+	Location archiveapi.Location `json:"location,omitzero"`
+	Attempt  string              `json:"attempt,omitempty"` // a member repeats a failed restore only for another one
 
 	// For RollbackStart, from the preview.
 	Copy  cluster.Incarnation `json:"copy,omitempty"`
@@ -60,10 +59,10 @@ type RollbackReply struct {
 	Kind    FailureKind `json:"error_kind,omitempty"`
 	Unknown bool        `json:"unknown,omitempty"` // the request may have had its effect despite Error
 
-	Location restore.Location `json:"location,omitzero"`
-	Members  []RollbackMember `json:"members,omitempty"` // the primary comes first
-	Preview  Preview          `json:"preview,omitzero"`
-	Since    uint64           `json:"since,omitempty"` // of the last rollback
+	Location archiveapi.Location `json:"location,omitzero"`
+	Members  []RollbackMember    `json:"members,omitempty"` // the primary comes first
+	Preview  Preview             `json:"preview,omitzero"`
+	Since    uint64              `json:"since,omitempty"` // of the last rollback
 
 	Prepared []PreparedTransaction `json:"prepared,omitempty"`
 }
@@ -79,13 +78,13 @@ type PreparedTransaction struct {
 
 // RollbackMember is the state of one member's restored copy.
 type RollbackMember struct {
-	Node        string            `json:"node"`
-	Needed      bool              `json:"needed"` // see change.NeedsCopy
-	Unreachable bool              `json:"unreachable,omitempty"`
-	Error       string            `json:"error,omitempty"`
-	Kind        FailureKind       `json:"error_kind,omitempty"`
-	Progress    *archive.Progress `json:"progress,omitempty"` // while it restores
-	Copy        *RestoredCopy     `json:"copy,omitempty"`
+	Node        string               `json:"node"`
+	Needed      bool                 `json:"needed"` // see change.NeedsCopy
+	Unreachable bool                 `json:"unreachable,omitempty"`
+	Error       string               `json:"error,omitempty"`
+	Kind        FailureKind          `json:"error_kind,omitempty"`
+	Progress    *archiveapi.Progress `json:"progress,omitempty"` // while it restores
+	Copy        *RestoredCopy        `json:"copy,omitempty"`
 }
 
 // Preview is the primary's copy as a user can inspect it.
@@ -146,7 +145,7 @@ func (p Position) String() string {
 	if p.LastCommit.IsZero() {
 		return fmt.Sprintf("LSN %s of timeline %d", p.LSN, p.Timeline)
 	}
-	return fmt.Sprintf("the commit of %s (timeline %d, LSN %s)", p.LastCommit.Local().Format(archive.TimeFormat), p.Timeline, p.LSN)
+	return fmt.Sprintf("the commit of %s (timeline %d, LSN %s)", p.LastCommit.Local().Format(archiveapi.TimeFormat), p.Timeline, p.LSN)
 }
 
 func rollbackOf(b cluster.Rollback) *Rollback {

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -18,7 +18,7 @@ func TestCatchUpNeedsThePrimarysWord(t *testing.T) {
 	}
 	for name, primary := range map[string]api.ArchiveStatus{
 		"another archive": {URL: url + "2", StoredLSN: 100},
-		"diverged":        {URL: url, StoredLSN: 100, SharedArchiveStatus: api.SharedArchiveStatus{Diverged: &archive.Divergence{}}},
+		"diverged":        {URL: url, StoredLSN: 100, SharedArchiveStatus: api.SharedArchiveStatus{Diverged: &archiveapi.Divergence{}}},
 	} {
 		if err := vouchesFor(primary, url, 100); !errors.Is(err, ErrNotInArchive) {
 			t.Errorf("%s: %v", name, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -15,7 +16,7 @@ import (
 // keepCopy updates archive.copy_to every interval and after each backup.
 func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
 	s, prunedAfter, following := t.service, "", false
-	mirror := archive.Mirror{Progress: func(archive.Progress) { t.noteProgress(alarm.ArchiveCopyFailing) }}
+	mirror := archive.Mirror{Progress: func(archiveapi.Progress) { t.noteProgress(alarm.ArchiveCopyFailing) }}
 	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
 		delay = tickInterval
 		if !caughtUp(t.shipping()) {

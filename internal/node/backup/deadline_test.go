@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -42,7 +42,7 @@ func TestAJobEndsOnlyWhenItStandsStill(t *testing.T) {
 		want time.Duration
 	}{
 		"reports progress": {func(d time.Duration) api.BackupJob {
-			return api.BackupJob{Progress: archive.Progress{Done: int64(d / time.Minute)}}
+			return api.BackupJob{Progress: archiveapi.Progress{Done: int64(d / time.Minute)}}
 		}, 3 * time.Hour},
 		"its programs read": {func(d time.Duration) api.BackupJob { return api.BackupJob{ProgramsMB: int64(d / time.Minute)} }, 3 * time.Hour},
 		"stops after a time": {func(d time.Duration) api.BackupJob {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -17,12 +18,12 @@ import (
 // keeps that finding on disk, because the WAL that shows it is removed in time.
 
 type divergedFile struct {
-	Format      int                 `json:"format"`
-	URL         string              `json:"url"` // URL/CLUSTER
-	Divergence  *archive.Divergence `json:"divergence,omitempty"`
-	LostCommits string              `json:"lost_commits,omitempty"`
-	LastLoss    *api.ArchiveLoss    `json:"last_loss,omitempty"`
-	Reports     []archive.Report    `json:"damage_reports,omitempty"`
+	Format      int                       `json:"format"`
+	URL         string                    `json:"url"` // URL/CLUSTER
+	Divergence  *archiveapi.Divergence    `json:"divergence,omitempty"`
+	LostCommits string                    `json:"lost_commits,omitempty"`
+	LastLoss    *api.ArchiveLoss          `json:"last_loss,omitempty"`
+	Reports     []archiveapi.DamageReport `json:"damage_reports,omitempty"`
 }
 
 // ReadFindings returns what is wrong with the archive at url, as the member with this state
@@ -102,7 +103,7 @@ func (c *settings) checkInterval() time.Duration {
 // newArchiveAdvice says how a cluster that must keep out of its archive gets working backups.
 const newArchiveAdvice = "set another archive.url (and archive.copy_to) in node.yaml on every member, and run `holdfast config reload` on each"
 
-func divergedText(url string, d *archive.Divergence) string {
+func divergedText(url string, d *archiveapi.Divergence) string {
 	switch {
 	case d == nil:
 		return ""
@@ -125,7 +126,7 @@ const (
 // silentArchive is the last survey that found no writer.
 type silentArchive struct {
 	settings *settings
-	tip      archive.Tip
+	tip      archiveapi.Tip
 	at       time.Time
 }
 

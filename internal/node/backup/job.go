@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -49,8 +50,8 @@ func (s *Service) beginJob(op api.BackupOp) (progress archive.ProgressFunc, done
 	if *slot != nil {
 		return nil, nil, fmt.Errorf("%s is still running a %s job", s.Self, (*slot).Op)
 	}
-	*slot = &api.BackupJob{Op: op, Node: s.Self, Progress: archive.Progress{Phase: "starting"}}
-	progress = func(p archive.Progress) { s.updateJob(op, func(j *api.BackupJob) { j.Progress = p }) }
+	*slot = &api.BackupJob{Op: op, Node: s.Self, Progress: archiveapi.Progress{Phase: "starting"}}
+	progress = func(p archiveapi.Progress) { s.updateJob(op, func(j *api.BackupJob) { j.Progress = p }) }
 	return progress.Timed(time.Now), func() {
 		s.mu.Lock()
 		*slot = nil

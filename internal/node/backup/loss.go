@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
@@ -70,14 +71,14 @@ func (s *Service) reportDamage(ctx context.Context, err error) {
 func (t *term) noteDamage(damage *archive.DamageError) {
 	t.noteLoss(fmt.Sprintf("the archive was found damaged: %v", damage), false)
 	t.share(func(x *api.SharedArchiveStatus) {
-		others := slices.DeleteFunc(slices.Clone(x.Reports), func(r archive.Report) bool { return r.Key == damage.Key })
-		others = append(others, archive.Report{Key: damage.Key, AtUnix: time.Now().Unix()})
+		others := slices.DeleteFunc(slices.Clone(x.Reports), func(r archiveapi.DamageReport) bool { return r.Key == damage.Key })
+		others = append(others, archiveapi.DamageReport{Key: damage.Key, AtUnix: time.Now().Unix()})
 		x.Reports = others[max(0, len(others)-keptReports):]
 	})
 	notify(t.auditNow)
 }
 
-func (s *Service) reports() []archive.Report {
+func (s *Service) reports() []archiveapi.DamageReport {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.shared.Reports

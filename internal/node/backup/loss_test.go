@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -61,7 +62,7 @@ func TestOneLossIsOneEvent(t *testing.T) {
 
 func TestLossOutlastsARestart(t *testing.T) {
 	s := serviceIn(t.TempDir())
-	st := api.ArchiveStatus{URL: "file:///archive", SharedArchiveStatus: api.SharedArchiveStatus{LastLoss: &api.ArchiveLoss{At: time.Now(), Text: "gone"}, Reports: []archive.Report{{Key: "key"}}}}
+	st := api.ArchiveStatus{URL: "file:///archive", SharedArchiveStatus: api.SharedArchiveStatus{LastLoss: &api.ArchiveLoss{At: time.Now(), Text: "gone"}, Reports: []archiveapi.DamageReport{{Key: "key"}}}}
 	s.saveFindings(st, &api.ArchiveStatus{})
 	if got := ReadFindings(s.StateDir, st.URL); !lossTime(got.LastLoss).Equal(st.LastLoss.At) || len(got.Reports) != 1 {
 		t.Errorf("read %+v", got)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -30,14 +30,14 @@ func TestReleasedArchivesInUse(t *testing.T) {
 const releasedURL = "s3://backups/orders"
 
 // releasedFindings has a value in every field that a member stores about its archive.
-func releasedFindings() (api.SharedArchiveStatus, []archive.ColdStart) {
+func releasedFindings() (api.SharedArchiveStatus, []archiveapi.ColdStart) {
 	at := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 	return api.SharedArchiveStatus{
-		Diverged:    &archive.Divergence{Tip: archive.Tip{Timeline: 2, End: 0x3000148, LastCommit: at}, Rival: true},
+		Diverged:    &archiveapi.Divergence{Tip: archiveapi.Tip{Timeline: 2, End: 0x3000148, LastCommit: at}, Rival: true},
 		LostCommits: "the archive has commits that the cluster has lost",
 		LastLoss:    &api.ArchiveLoss{At: at, Text: "a segment is missing", Repaired: true},
-		Reports:     []archive.Report{{Key: "wals/0000000200000000/000000020000000000000003.gz", AtUnix: at.Unix()}},
-	}, []archive.ColdStart{{Timeline: 2, End: 0x2000100, Commit: at}}
+		Reports:     []archiveapi.DamageReport{{Key: "wals/0000000200000000/000000020000000000000003.gz", AtUnix: at.Unix()}},
+	}, []archiveapi.ColdStart{{Timeline: 2, End: 0x2000100, Commit: at}}
 }
 
 func serviceIn(stateDir string) *Service {

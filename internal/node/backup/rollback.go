@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -46,7 +47,7 @@ func KindOf(err error) api.FailureKind {
 
 // RestoreOrder says what to restore. Without Dir, the target is only located.
 type RestoreOrder struct {
-	Target      restore.Target
+	Target      archiveapi.Target
 	Backup      string
 	Timeline    xlog.Timeline
 	AgeIdentity []byte // in place of archive.age_identity_file
@@ -56,8 +57,8 @@ type RestoreOrder struct {
 }
 
 // Locate finds a target in the archive.
-func (s *Service) Locate(ctx context.Context, o RestoreOrder) (restore.Location, error) {
-	r, err := s.restoreInWorker(ctx, o, func(archive.Progress) {})
+func (s *Service) Locate(ctx context.Context, o RestoreOrder) (archiveapi.Location, error) {
+	r, err := s.restoreInWorker(ctx, o, func(archiveapi.Progress) {})
 	return r.Location, err
 }
 
@@ -157,12 +158,12 @@ func Micros(t time.Time) int64 {
 
 // givenUp returns the end of the history that the last rollback has replaced, unless a forced
 // failover has lost more since.
-func givenUp(r cluster.ClusterState) archive.Tip {
+func givenUp(r cluster.ClusterState) archiveapi.Tip {
 	forcedSince := slices.ContainsFunc(r.Chain, func(b cluster.Branch) bool { return b.Forced && b.Epoch > r.Rollback.Epoch })
 	if !r.Rollback.Committed() || forcedSince {
-		return archive.Tip{}
+		return archiveapi.Tip{}
 	}
-	return archive.Tip{Timeline: r.Rollback.GivenUp.Timeline, End: xlog.LSN(r.Rollback.GivenUp.End)}
+	return archiveapi.Tip{Timeline: r.Rollback.GivenUp.Timeline, End: xlog.LSN(r.Rollback.GivenUp.End)}
 }
 
 // rolledBack returns the timelines that chain leaves by a rollback.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -69,13 +70,13 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	}
 	locations := map[string]string{}
 	for oid, dir := range tablespaces {
-		if !slices.ContainsFunc(b.Tablespaces, func(t archive.Tablespace) bool { return t.OID == oid }) { // replay would not use dir
+		if !slices.ContainsFunc(b.Tablespaces, func(t archiveapi.Tablespace) bool { return t.OID == oid }) { // replay would not use dir
 			return 0, fmt.Errorf("tablespace %d is newer than the last backup", oid)
 		}
 		locations[fmt.Sprint(oid)] = dir
 	}
 	r, err := restore.Seed(ctx, a, restore.Options{Dir: dir, Backup: b.ID, Timeline: s.State().ClusterState.Timeline, Tablespaces: locations, TablespacePrefix: tablespacePrefix,
-		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archive.Progress) {
+		BinDir: s.BinDir, OSUser: s.OSUser, Jobs: jobCPUs(), Progress: func(p archiveapi.Progress) {
 			report(p)
 			if p.Total > 0 {
 				progress(p.Done, p.Total)
@@ -86,9 +87,9 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 }
 
 // SourceOptions converts the from_archive section of node.yaml.
-func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, err error) {
+func SourceOptions(c config.FromArchive) (o archive.Options, t archiveapi.Target, err error) {
 	o = archive.Options{Options: c.Options, AgeIdentityFile: c.AgeIdentityFile}
-	t = restore.Target{Name: c.ToName, BeforeXID: uint32(c.BeforeXID & math.MaxUint32)}
+	t = archiveapi.Target{Name: c.ToName, BeforeXID: uint32(c.BeforeXID & math.MaxUint32)}
 	given := slices.DeleteFunc([]bool{c.ToTime != "", c.ToLSN != "", c.ToName != "", c.BeforeXID != 0}, func(set bool) bool { return !set })
 	switch {
 	case len(given) > 1:
@@ -103,11 +104,11 @@ func SourceOptions(c config.FromArchive) (o archive.Options, t restore.Target, e
 			err = errors.New("invalid to_lsn: write an LSN like 0/3000148")
 		}
 	}
-	return o, t, cmp.Or(err, restore.CheckLossKinds(c.AcceptLoss))
+	return o, t, cmp.Or(err, archiveapi.CheckLossKinds(c.AcceptLoss))
 }
 
 // openSource returns the archive that from_archive means, which a major upgrade may have moved.
-func openSource(ctx context.Context, c config.FromArchive) (*archive.Archive, restore.Target, error) {
+func openSource(ctx context.Context, c config.FromArchive) (*archive.Archive, archiveapi.Target, error) {
 	o, target, err := SourceOptions(c)
 	if err != nil {
 		return nil, target, err
@@ -164,9 +165,9 @@ const keptRestoreName = "holdfast.losses"
 
 // keptRestore marks a complete restore that waits for the user to accept its losses.
 type keptRestore struct {
-	Format int            `json:"format"`
-	Source string         `json:"source"` // see describeSource
-	Losses restore.Losses `json:"losses"`
+	Format int               `json:"format"`
+	Source string            `json:"source"` // see describeSource
+	Losses archiveapi.Losses `json:"losses"`
 }
 
 // describeSource returns a text that changes with the target, and when the archive gains WAL, a backup or a verdict.
@@ -182,7 +183,7 @@ func describeSource(ctx context.Context, a *archive.Archive, c config.FromArchiv
 	return text, nil
 }
 
-func refuseLosses(losses restore.Losses, dir string) error {
+func refuseLosses(losses archiveapi.Losses, dir string) error {
 	var texts []string
 	for _, l := range losses {
 		texts = append(texts, strings.TrimSuffix(l.Text, "."))

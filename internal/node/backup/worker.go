@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -58,10 +59,10 @@ type switchResult struct{ Error string }
 
 // report is a line of a worker's output. It has one field set.
 type report struct {
-	Progress  *archive.Progress `json:",omitempty"`
-	Zeroed    *zeroedPage       `json:",omitempty"`
-	SwitchWAL bool              `json:",omitempty"`
-	Result    *result           `json:",omitempty"`
+	Progress  *archiveapi.Progress `json:",omitempty"`
+	Zeroed    *zeroedPage          `json:",omitempty"`
+	SwitchWAL bool                 `json:",omitempty"`
+	Result    *result              `json:",omitempty"`
 }
 
 type zeroedPage struct {
@@ -74,7 +75,7 @@ type result struct {
 	Damaged bool // Postgres could not read its own files
 
 	Kind     api.FailureKind
-	Location restore.Location
+	Location archiveapi.Location
 	Restored restore.Result
 	Limits   wal.Limits // of Restored
 }
@@ -201,7 +202,7 @@ func (w *worker) send(r report) {
 }
 
 // progress sends each new phase, and otherwise ten reports a second.
-func (w *worker) progress(p archive.Progress) {
+func (w *worker) progress(p archiveapi.Progress) {
 	w.mu.Lock()
 	due := p.Phase != w.phase || time.Since(w.reportedAt) > time.Second/10
 	if due {

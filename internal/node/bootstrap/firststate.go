@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -161,7 +161,7 @@ func (b *Bootstrapper) restoreFirst(ctx context.Context) error {
 	if _, err := os.Stat(filepath.Join(b.proc.Config.Postgres.Data, "PG_VERSION")); err == nil || from.URL == "" {
 		return nil
 	}
-	err := b.backups.RestoreFirst(ctx, from, b.inst.TablespacePrefix(), func(p archive.Progress) {
+	err := b.backups.RestoreFirst(ctx, from, b.inst.TablespacePrefix(), func(p archiveapi.Progress) {
 		b.obs.SetStartup(fmt.Sprintf("%s is restoring %s: %s, %d of %d MB", b.proc.Self, from.URL, p.Phase, p.Done>>20, p.Total>>20))
 	})
 	return b.proc.Config.At("from_archive", err)

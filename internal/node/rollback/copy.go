@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
-	"github.com/holdfast-db/holdfast/internal/archive/restore"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
 	"github.com/holdfast-db/holdfast/internal/node/api"
@@ -52,11 +52,11 @@ type memberCopy struct {
 
 // restoreJob is one restore. memberCopy.mu guards its fields.
 type restoreJob struct {
-	location restore.Location
+	location archiveapi.Location
 	attempt  string
 	polledAt time.Time
 	cancel   context.CancelFunc
-	progress archive.Progress
+	progress archiveapi.Progress
 	ended    bool
 	err      error
 }
@@ -76,7 +76,7 @@ func kindOf(err error) api.FailureKind {
 	return backup.KindOf(err)
 }
 
-func sameLocation(a, b restore.Location) bool {
+func sameLocation(a, b archiveapi.Location) bool {
 	return a.Timeline == b.Timeline && a.Stop == b.Stop && a.Backup == b.Backup
 }
 
@@ -93,7 +93,7 @@ func (c *memberCopy) restore(q api.RollbackRequest) (m api.RollbackMember, _ err
 		return m, errors.New("another command is restoring a copy for another target: wait for it, or interrupt it")
 	case running:
 		j.cancel()
-	case have != nil && sameLocation(restore.Location{Timeline: have.End.Timeline, Stop: xlog.LSN(have.Stop), Backup: have.Backup}, q.Location):
+	case have != nil && sameLocation(archiveapi.Location{Timeline: have.End.Timeline, Stop: xlog.LSN(have.Stop), Backup: have.Backup}, q.Location):
 		return api.RollbackMember{Copy: have}, nil
 	case j != nil && j.attempt == q.Attempt:
 		return m, cmp.Or(j.err, errors.New("the restored copy was removed"))
@@ -106,8 +106,8 @@ func (c *memberCopy) restore(q api.RollbackRequest) (m api.RollbackMember, _ err
 // startJob runs with c.mu held.
 func (c *memberCopy) startJob(q api.RollbackRequest) *restoreJob {
 	ctx, cancel := context.WithCancel(c.proc.Ctx) // it outlasts the command
-	j := &restoreJob{location: q.Location, attempt: q.Attempt, polledAt: time.Now(), cancel: cancel, progress: archive.Progress{Phase: "checking the disk space"}}
-	progress := archive.ProgressFunc(func(p archive.Progress) {
+	j := &restoreJob{location: q.Location, attempt: q.Attempt, polledAt: time.Now(), cancel: cancel, progress: archiveapi.Progress{Phase: "checking the disk space"}}
+	progress := archive.ProgressFunc(func(p archiveapi.Progress) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		j.progress = p
@@ -145,7 +145,7 @@ func (c *memberCopy) replace(ctx context.Context, q api.RollbackRequest, progres
 		plan.Tablespaces[t.OID] = t.Location
 	}
 	plan.Fill = func(ctx context.Context, dir, tablespacePrefix string, tablespaces map[string]string) (api.RestoredCopy, error) {
-		r, err := c.backups.RestoreStandby(ctx, backup.RestoreOrder{Target: restore.Target{LSN: at.Stop}, Backup: at.Backup, Timeline: at.Follow, AgeIdentity: q.AgeIdentity,
+		r, err := c.backups.RestoreStandby(ctx, backup.RestoreOrder{Target: archiveapi.Target{LSN: at.Stop}, Backup: at.Backup, Timeline: at.Follow, AgeIdentity: q.AgeIdentity,
 			Dir: dir, TablespacePrefix: tablespacePrefix, Tablespaces: tablespaces}, progress)
 		return api.RestoredCopy{Version: c.obs.Latest().ClusterState.Version, Backup: r.Backup, Stop: cluster.LSN(at.Stop),
 			End: cluster.Point{LastCommit: backup.Micros(r.LastCommit)}, Limits: r.Limits, Warnings: r.Warnings}, err

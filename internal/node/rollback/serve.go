@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/change"
@@ -189,15 +190,15 @@ func (rn *Runner) checkCluster(ctx context.Context) error {
 	return nil
 }
 
-func (rn *Runner) locate(ctx context.Context, q api.RollbackRequest) (restore.Location, error) {
+func (rn *Runner) locate(ctx context.Context, q api.RollbackRequest) (archiveapi.Location, error) {
 	if err := rn.checkCluster(ctx); err != nil {
-		return restore.Location{}, err
+		return archiveapi.Location{}, err
 	}
-	if q.Target == (restore.Target{}) && q.Timeline == rn.obs.Latest().ClusterState.Timeline {
-		return restore.Location{}, fmt.Errorf("%w: the cluster is on timeline %d: add a target, such as --to-time", restore.ErrInvalid, q.Timeline)
+	if q.Target == (archiveapi.Target{}) && q.Timeline == rn.obs.Latest().ClusterState.Timeline {
+		return archiveapi.Location{}, fmt.Errorf("%w: the cluster is on timeline %d: add a target, such as --to-time", restore.ErrInvalid, q.Timeline)
 	}
 	if err := rn.parts.Backups.CheckUndoable(ctx); err != nil {
-		return restore.Location{}, err
+		return archiveapi.Location{}, err
 	}
 	return rn.parts.Backups.Locate(ctx, backup.RestoreOrder{Target: q.Target, Timeline: q.Timeline, Backup: q.Backup, AgeIdentity: q.AgeIdentity})
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/description"
@@ -48,7 +49,7 @@ type Cluster struct {
 var flagOfKey = map[string]string{"profile": "profile", "mode": "mode", "k": "k", "cross_zone": "cross-zone", "postgres.hba": "hba", "notify": "notify"}
 
 // Read returns nil without --from-archive. A description that cannot be read is a difference.
-func Read(ctx context.Context, from, to archive.Options, target restore.Target) *Result {
+func Read(ctx context.Context, from, to archive.Options, target archiveapi.Target) *Result {
 	if from.URL == "" {
 		return nil
 	}
@@ -80,7 +81,7 @@ func Read(ctx context.Context, from, to archive.Options, target restore.Target) 
 	return h
 }
 
-func (h *Result) read(ctx context.Context, from archive.Options, target restore.Target) error {
+func (h *Result) read(ctx context.Context, from archive.Options, target archiveapi.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, descriptionTimeout)
 	defer cancel()
 	a, err := archive.OpenURL(ctx, from)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -30,7 +31,7 @@ func (rb *Rebuilder) setCloneProgress(c *api.Copy) {
 		rb.timed = nil
 		return
 	} else if rb.timed == nil {
-		rb.timed = archive.ProgressFunc(func(p archive.Progress) { rb.copying.SecondsLeft = p.SecondsLeft }).Timed(time.Now)
+		rb.timed = archive.ProgressFunc(func(p archiveapi.Progress) { rb.copying.SecondsLeft = p.SecondsLeft }).Timed(time.Now)
 	}
 	rb.timed.Report(cmp.Or(c.Phase, strconv.FormatBool(c.Archive)), c.Done, c.Total)
 }

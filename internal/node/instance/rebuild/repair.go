@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/archive/basebackup"
 	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
@@ -170,7 +170,7 @@ func (a *attempt) repairRoots(ctx context.Context, roots map[uint32]*os.Root) er
 			}
 			return keep(file, n, page)
 		},
-		Progress: func(p archive.Progress) {
+		Progress: func(p archiveapi.Progress) {
 			a.setCloneProgress(&api.Copy{From: source.Node, Phase: p.Phase, Done: p.Done, Total: p.Total})
 		},
 	})
