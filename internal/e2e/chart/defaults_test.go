@@ -19,14 +19,15 @@ func TestRenderedDefaults(t *testing.T) {
 	}
 	uri := regexp.MustCompile(`(?m)^  [a-z-]*uri: (.*)$`)
 	for flags, want := range map[string]struct{ has, lacks string }{
-		"":                                          {"archive.url:|none", "kind:"},
-		"--is-upgrade":                              {"kind: StatefulSet", " archive:"},
-		"--set archive.url=s3://b/p":                {"url: s3://b/p|verify_every: 7d", " mode: |holdfast/mode|holdfast/k"},
-		"--set archive.url=none,mode=preferred":     {" mode: preferred|holdfast/mode: preferred", " archive:"},
-		"--set archive.url=none,k=2":                {` k: 2|holdfast/k: "2"`, " mode: "},
-		"--set archive.url=none,k=2,replicas=4":     {" mode: required", "holdfast/mode"},
-		"--set archive.url=none,replicas=1":         {"holdfast/single", " mode: "},
-		"--set archive.url=none,proxy.enabled=true": {"db-proxy.default.svc:5432/app?sslmode=require&channel_binding=require\n|channelBinding=require|db-proxy.default.svc:5432/app?sslmode=require\n", "no-verify&"},
+		"":                                      {"archive.url:|none", "kind:"},
+		"--is-upgrade":                          {"kind: StatefulSet", " archive:"},
+		"--set archive.url=s3://b/p":            {"url: s3://b/p|verify_every: 7d", " mode: |holdfast/mode|holdfast/k"},
+		"--set archive.url=none,mode=preferred": {" mode: preferred|holdfast/mode: preferred", " archive:"},
+		"--set archive.url=none,k=2":            {` k: 2|holdfast/k: "2"`, " mode: "},
+		"--set archive.url=none,k=2,replicas=4": {" mode: required", "holdfast/mode"},
+		"--set archive.url=none,app.locale=de-DE,app.extensions={vector,citext}": {`POD_APP_LOCALE, value: "de-DE"|POD_APP_EXTENSIONS, value: "vector citext"`, " archive:"},
+		"--set archive.url=none,replicas=1":                                      {"holdfast/single", " mode: "},
+		"--set archive.url=none,proxy.enabled=true":                              {"db-proxy.default.svc:5432/app?sslmode=require&channel_binding=require\n|channelBinding=require|db-proxy.default.svc:5432/app?sslmode=require\n", "no-verify&"},
 
 		"--set archive.url=none,k=2,replicas=4,fromArchive.url=s3://b/old":    {"from_archive:", " mode: "},
 		"--set archive.url=none,postgres.hba[0]=hostssl\tall\tall\tall\tcert": {"sslmode=require", "inding=require"},
