@@ -307,3 +307,14 @@ The server's processes show who holds the connections:
 		t.Error(got)
 	}
 }
+
+func TestTheAgentsLoginsAreNoClients(t *testing.T) {
+	for user, want := range map[string]bool{"holdfast": false, "postgres": true} {
+		s := idleScene().counter("pg_stat_database", "sessions", 50)
+		s.e.Server.User = user
+		s.e.Begin.Views["pg_stat_database"][0]["datname"], s.e.End.Views["pg_stat_database"][0]["datname"] = "postgres", "postgres"
+		if d := Assess(s.e); strings.Contains(fmt.Sprint(d.Verdict, d.Acute, d.Traps), "connect for each request") != want {
+			t.Errorf("as %s: %+v %+v %+v", user, d.Verdict, d.Acute, d.Traps)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package diagnose
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 const (
@@ -14,6 +15,8 @@ const (
 	requestTransactions = 30
 	// fewestLogins make a rate.
 	fewestLogins = 20
+	// mostAgentLogins is the most that holdfast's agent needs in a second.
+	mostAgentLogins = 4
 )
 
 // logins returns the number of logins during the run. PostgreSQL counts them since version 14.
@@ -44,6 +47,7 @@ func (a *assessor) loginRate() {
 	if rows, ok := a.e.Begin.rows(connectionsProbe.name); ok && len(rows) == 0 {
 		stayed, _ = a.e.End.Sum(connectionsProbe.name, nil, "count")
 	}
+	n -= a.agentLogins()
 	rate := (n - stayed) / a.fullSpan()
 	if n-stayed < fewestLogins || rate < someLogins || rate < loginStorm && a.tps > requestTransactions*rate {
 		return
@@ -62,6 +66,16 @@ func (a *assessor) loginRate() {
 		h.explains = []string{CauseFlush, CauseCPUWork, CauseOtherLocks}
 	}
 	a.report(h)
+}
+
+// agentLogins estimates those of holdfast's agent, which checks its server in new sessions of the database postgres.
+func (a *assessor) agentLogins() float64 {
+	slots, _ := a.e.latest("slots")
+	if a.e.Server.User != "holdfast" && !slices.ContainsFunc(slots, func(r Row) bool { return strings.HasPrefix(r.Text("slot_name"), "holdfast_") }) {
+		return 0
+	}
+	n, _ := a.e.delta("pg_stat_database", func(r Row) bool { return r.Text("datname") == "postgres" }, "sessions")
+	return min(n, mostAgentLogins*a.fullSpan())
 }
 
 // mostLogins names the database with the most logins.
