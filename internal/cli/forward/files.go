@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net"
 	"net/netip"
@@ -33,9 +34,33 @@ func (l *line) bringAlong(ctx context.Context, env command.Env, c *clusterdir.Co
 	if password := env.Getenv("PGPASSWORD"); password != "" && strings.HasPrefix(l.path, "import") {
 		c.Env = append(c.Env, "PGPASSWORD="+password)
 	}
+	if l.path == "psql" {
+		c.Others = func(name string, contents io.Reader) error { return l.keep(env, name, contents) }
+	}
 	if l.path == "status" && l.has("--web") {
 		return l.tunnel(ctx, c)
 	}
+	return nil
+}
+
+// keep saves a file that psql has written, as with \copy. A member may replace only one that the command line names.
+func (l *line) keep(env command.Env, name string, contents io.Reader) error {
+	flags := os.O_EXCL
+	if slices.ContainsFunc(l.words, func(word string) bool { return strings.Contains(word, "'"+name+"'") }) {
+		flags = os.O_TRUNC
+	}
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|flags, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		file, err = os.CreateTemp(".", name+".*")
+	}
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, contents)
+	if err := errors.Join(err, file.Close()); err != nil {
+		return err
+	}
+	fmt.Fprintf(env.Stderr, "Saved %q on this machine.\n", filepath.Base(file.Name()))
 	return nil
 }
 

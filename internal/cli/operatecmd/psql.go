@@ -23,8 +23,9 @@ func newPsqlCmd(env command.Env) *cobra.Command {
 		Short: "Open psql on the primary, as the superuser",
 		Long: "Run the primary's psql as the superuser holdfast, in the database postgres. Other arguments go to psql,\n" +
 			"and its exit code is the command's.\n\n" +
-			"With --cluster, the files of -f and -o are on this machine, but those of \\i and \\copy are on the member:\n" +
-			"use standard input and output for them. --member NODE opens a standby.",
+			"With --cluster, the files of -f and -o are on this machine. A file that \\copy writes without a directory\n" +
+			"is moved here when psql ends. Other files are on the member, so use standard input for \\copy from, and\n" +
+			"standard output for a large export. --member NODE opens a standby.",
 		Example:            "  holdfast psql --cluster orders app\n  holdfast psql --cluster orders -d app -c 'SELECT count(*) FROM users'",
 		Args:               cobra.ArbitraryArgs,
 		DisableFlagParsing: true,

@@ -1,6 +1,8 @@
 package setupcmd
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -9,7 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node/certrenew"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 )
 
 func newCertCmd(env command.Env) *cobra.Command {
@@ -41,7 +45,8 @@ func newCertRenewCmd(env command.Env) *cobra.Command {
 		Use:   "renew DIR",
 		Short: "Renew the CA and node certificates without downtime",
 		Long: "Renew the certificates in DIR, the output of `holdfast cluster init`, and send them to each member's\n" +
-			"agent port. Nothing restarts. Run it on the machine that has the CA key; no key changes or is sent.\n\n" +
+			"agent port, or else over the ssh of `cluster deploy`. Nothing restarts.\n" +
+			"Run it on the machine that has the CA key; no key changes or is sent.\n\n" +
 			"For a member that it cannot reach, the command prints how to copy the files. That also works after\n" +
 			"they have expired. It is safe to repeat. `holdfast status --verbose` shows the expiry dates.",
 		Example: "  holdfast cert renew orders\n  holdfast cert renew orders --days 365 --offline",
@@ -54,6 +59,11 @@ func newCertRenewCmd(env command.Env) *cobra.Command {
 			results, err := certrenew.Run(cmd.Context(), o)
 			if err != nil {
 				return err
+			}
+			if !o.Offline && clusterdir.Remembers(o.Dir) {
+				if err := installOverSSH(cmd.Context(), o.Dir, results); err != nil {
+					return err
+				}
 			}
 			var failed []string
 			text, all := "", Renewals{Expires: o.NotAfter.Truncate(time.Second)}
@@ -79,13 +89,28 @@ func newCertRenewCmd(env command.Env) *cobra.Command {
 	return cmd
 }
 
+// installOverSSH serves the members whose agent port is out of reach.
+func installOverSSH(ctx context.Context, dir string, results []certrenew.Result) error {
+	access, err := clusterdir.LoadAccess(dir)
+	if err != nil {
+		return err
+	}
+	for i := range results {
+		if r := &results[i]; r.Written && !r.Installed && !errors.Is(r.Err, pki.ErrOtherCA) {
+			r.Err = access.InstallRenewed(ctx, dir, r.Node, r.Address, r.IdentityDir)
+			r.Installed = r.Err == nil
+		}
+	}
+	return nil
+}
+
 func renewalText(o certrenew.Options, r certrenew.Result) string {
 	until := o.NotAfter.Format(time.DateOnly)
 	outcome := "written, valid until " + until
 	switch {
 	case r.Installed:
 		return r.Node + ": renewed until " + until
-	case !r.Written:
+	case !r.Written, errors.Is(r.Err, pki.ErrOtherCA), errors.Is(r.Err, clusterdir.ErrNotReloaded):
 		return fmt.Sprintf("%s: NOT renewed: %v", r.Node, r.Err)
 	case r.Err != nil:
 		outcome = fmt.Sprintf("NOT installed: %v", r.Err)

@@ -137,6 +137,7 @@ func TestOperateFromAWorkstation(t *testing.T) {
 	awaitOutput(t, standby, `holdfast status --json | grep '^  "primary"' | grep -v '"`+primary.Name+`"' | grep -v '""'`, "primary")
 	contains(t, holdfast(t, 0, "psql", "--cluster", dir, "-Atc", "SELECT 'up'"), "up")
 	contains(t, redeploy(4, "--keep-for", "forever"), primary.Name+" would keep the former retention")
+	contains(t, redeploy(4, "--notify", notify), primary.Name+" would keep sending")
 }
 
 func testCommands(t *testing.T, dir string, primary, standby *sshtest.Server) {
@@ -162,9 +163,12 @@ func testCommands(t *testing.T, dir string, primary, standby *sshtest.Server) {
 	contains(t, standby.Shell(t, "holdfast diagnose --for 1s"), "PostgreSQL")
 
 	on(0, "diagnose", "--for", "1s", "--html", local+"/report.html")
+	export := startSession(t, local, program, "psql", "--cluster", dir, "-c", `\copy (SELECT 42) TO 'out.csv'`)
+	export.ends(t, 0)
+	contains(t, primary.Shell(t, "ls -d /run/holdfast-command-* 2>/dev/null || echo none"), "none")
 	on(0, "proxy", "issue", "web", "--out", local+"/web.yaml")
 	contains(t, on(4, "proxy", "issue", "other", "--out", local+"/web.yaml"), "exists")
-	for file, want := range map[string]string{"report.html": "<html", "web.yaml": "token: hfp_"} {
+	for file, want := range map[string]string{"report.html": "<html", "web.yaml": "token: hfp_", "out.csv": "42"} {
 		data, err := os.ReadFile(local + "/" + file)
 		must(t, err)
 		contains(t, string(data), want)

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/certs"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/sshtest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -177,6 +178,19 @@ func TestCertRotate(t *testing.T) {
 	// A second rotation, with a member that joined.
 	contains(t, holdfast(t, 0, "cert", "rotate", dir+" 3", "--cluster", dir), "(a, b, c, w)", "has its new token")
 	contains(t, holdfast(t, 0, "status", "--cluster", dir+" 3"), "routing to")
+
+	// Only the current directory can renew over ssh.
+	for from, want := range map[string]error{dir: pki.ErrOtherCA, dir + " 3": nil} {
+		holdfast(t, 0, "cert", "renew", from, "--offline", "--days", "9000")
+		access, err := clusterdir.LoadAccess(from)
+		must(t, err)
+		if err := access.InstallRenewed(t.Context(), from, "a", s[0].Addr+":7400", "/etc/holdfast/orders"); !errors.Is(err, want) {
+			t.Errorf("a renewal from %s: %v, want %v", from, err, want)
+		}
+	}
+	renewed, err := os.ReadFile(dir + " 3/a/node.crt")
+	must(t, err)
+	contains(t, s[0].Shell(t, "cat /etc/holdfast/orders/node.crt"), strings.TrimSpace(string(renewed)))
 	awaitReady(t, primary)
 	for _, m := range status().Members {
 		if len(m.Alarms) > 0 {

@@ -91,6 +91,9 @@ func SameCluster(a, b []byte) bool {
 // ErrOtherCluster means that a CA is not a successor of the one in use.
 var ErrOtherCluster = errors.New("ca.crt belongs to another cluster")
 
+// ErrOtherCA means that a host does not use the CA of a cluster's directory.
+var ErrOtherCA = errors.New("the host has another CA or key. If `holdfast cert rotate` has replaced the CA, use the directory that it wrote")
+
 // AlsoTrusting returns a ca.crt that trusts the CA of nextPEM besides those of caPEM.
 func AlsoTrusting(caPEM, nextPEM []byte) ([]byte, error) { return mergeCAs(caPEM, nextPEM, true) }
 

@@ -44,7 +44,7 @@ func newClient(ca *pki.Authority) (client, error) {
 	conf.InsecureSkipVerify = true // checked below, where an expired certificate is acceptable
 	conf.VerifyConnection = func(s tls.ConnectionState) error {
 		if !ca.Signed(s.PeerCertificates[0]) {
-			return errors.New("the agent belongs to another cluster")
+			return pki.ErrOtherCA
 		}
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
 	"time"
 
@@ -25,6 +26,8 @@ type Command struct {
 
 	// Output names a file that the command writes in its working directory. Run returns its contents.
 	Output string
+	// Others, if set, gets each further file that the command leaves there.
+	Others func(name string, contents io.Reader) error
 
 	dir   string
 	files [][]byte
@@ -51,8 +54,11 @@ cd "$dir/out"
 sh ../run`
 
 	interruptScript = `rm -f "$1/run"; [ ! -s "$1/pid" ] || kill -INT "$(cat "$1/pid")"`
+	othersScript    = `[ -d "$1/out" ] || exit 0; cd "$1/out"; find . -maxdepth 1 -type f ! -name "$2" -print0 | tar -c --null -T -`
 	collectScript   = `trap 'rm -rf "$1"' EXIT; [ ! -f "$1/out/$2" ] || cat "$1/out/$2"`
 )
+
+var errBroken = errors.New("broke")
 
 // cleanupTime bounds what happens after an interruption.
 const cleanupTime = 30 * time.Second
@@ -71,7 +77,12 @@ func (m Member) Run(ctx context.Context, c *Command) (output []byte, err error) 
 	if err == nil {
 		err = m.execute(ctx, c)
 	}
-	if c.Output == "" && ctx.Err() == nil {
+	if c.Others != nil && ctx.Err() == nil && !errors.Is(err, errBroken) {
+		if lost := m.fetchOthers(ctx, c); lost != nil {
+			return nil, fmt.Errorf("the command has run, but its files are still in %s/out on %s: %s", c.dir, m.Name, lost.Error())
+		}
+	}
+	if c.Output == "" && c.Others == nil && ctx.Err() == nil {
 		return nil, err
 	}
 	collecting, cancel := context.WithTimeout(lasting, cleanupTime)
@@ -81,6 +92,26 @@ func (m Member) Run(ctx context.Context, c *Command) (output []byte, err error) 
 		err = fmt.Errorf("the command has run, but %s cannot be fetched: %s", c.Output, lost.Error())
 	}
 	return []byte(text), err
+}
+
+func (m Member) fetchOthers(ctx context.Context, c *Command) error {
+	r, w := io.Pipe()
+	defer r.Close()
+	go func() {
+		w.CloseWithError(m.SSH.Exec(ctx, remote.Cmd{Args: remote.Shell(othersScript, c.dir, c.Output), Stdout: w}))
+	}()
+	for files := tar.NewReader(r); ; {
+		h, err := files.Next()
+		if errors.Is(err, io.EOF) {
+			_, err = io.Copy(io.Discard, r)
+			return err
+		} else if err != nil {
+			return err
+		}
+		if err := c.Others(path.Base(h.Name), files); err != nil {
+			return err
+		}
+	}
 }
 
 // execute passes an interruption on, and lets the command finish its own cleanup.
@@ -97,7 +128,7 @@ func (m Member) execute(ctx context.Context, c *Command) error {
 	}
 	err := host.Exec(running, remote.Cmd{Args: remote.Shell(runScript, c.dir), Stdin: c.Stdin, Stdout: c.Stdout, Stderr: c.Stderr, Terminal: c.Terminal})
 	if failed, ok := errors.AsType[*remote.Error](err); ok && failed.Unwrap() != nil {
-		return fmt.Errorf("the connection to %s broke, so the command may or may not have taken effect. Check `holdfast status` before you repeat it", m.Name)
+		return fmt.Errorf("the connection to %s %w, so the command may or may not have taken effect. Check `holdfast status` before you repeat it", m.Name, errBroken)
 	}
 	return err
 }

@@ -31,7 +31,7 @@ func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
 	if problems := d.problems(); len(problems) > 0 {
 		return nil, fmt.Errorf("%w, and no host was changed:\n  %s", ErrRefused, strings.Join(problems, "\n  "))
 	}
-	if err := d.checkRetention(); err != nil {
+	if err := d.checkSharedValues(); err != nil {
 		return nil, err
 	}
 	if err := d.tryKeys(ctx); err != nil {
@@ -161,7 +161,7 @@ func (n *node) conflicts() (list []string) {
 	case h.started():
 		return nil
 	case h.foreign:
-		add("%s belongs to another node or another `cluster init`; check the host. If it is of a former member, move that directory away", c.Identity)
+		add("%s belongs to another node or another `cluster init`; check the host. After `cert rotate`, use the directory that it wrote. If the host is of a former member, move that directory away", c.Identity)
 		return list
 	case h.hasState:
 		add("the state directory %q is not empty; set `state` to a new one", c.State)

@@ -134,8 +134,13 @@ func (d *Deployment) configSteps(n *node) []step {
 	}}}
 }
 
-// checkRetention refuses a change that would delete backups unasked, now or after a failover.
-func (d *Deployment) checkRetention() error {
+// checkSharedValues refuses a change that would delete backups unasked, now or after a failover.
+// No alarm would tell of a member that has missed new notifications, so that is refused too.
+func (d *Deployment) checkSharedValues() error {
+	if d.Notify.Enabled() && len(d.leftOut) > 0 {
+		return fmt.Errorf("%w, and no host was changed: %s would keep sending to the former targets. "+
+			"Start that member, or remove it with `holdfast cluster leave`", ErrRefused, strings.Join(d.leftOut, " and "))
+	}
 	if d.changesRetention() && len(d.leftOut) > 0 {
 		return fmt.Errorf("%w, and no host was changed: %s would keep the former retention, and apply it after a failover. "+
 			"Start that member, or remove it with `holdfast cluster leave`", ErrRefused, strings.Join(d.leftOut, " and "))
