@@ -46,7 +46,10 @@ func newWorld(s *site) *world {
 	return w
 }
 
-func (w *world) ship() { w.primary.startShipping(ship.Config{CheckInterval: 50 * time.Millisecond}) }
+// ship also stores the server's housekeeping records soon, because shipped waits for all WAL.
+func (w *world) ship() {
+	w.primary.startShipping(ship.Config{CheckInterval: 50 * time.Millisecond, IdleInterval: time.Second})
+}
 
 // meanwhile is something that happens once during a backup.
 type meanwhile struct {
