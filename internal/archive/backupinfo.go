@@ -114,7 +114,7 @@ func parseInfo(file []byte) (Info, error) {
 	for _, m := range tablespaceTuple.FindAllStringSubmatch(fields["tablespaces"], -1) {
 		oid, err := strconv.ParseUint(m[2], 10, 32)
 		check("tablespaces", err == nil && oid != 0)
-		i.Tablespaces = append(i.Tablespaces, archiveapi.Tablespace{unquotePython(m[1]), uint32(oid), unquotePython(m[3])})
+		i.Tablespaces = append(i.Tablespaces, archiveapi.Tablespace{Name: unquotePython(m[1]), OID: uint32(oid), Location: unquotePython(m[3])})
 	}
 	return i, invalid
 }

@@ -101,7 +101,7 @@ func (x *Index) pieces() (all []piece) {
 // Tip returns the end of the latest timeline. It is zero without WAL.
 func (x *Index) Tip() (t archiveapi.Tip) {
 	for _, p := range x.pieces() {
-		t = archiveapi.Tip{p.segment.Timeline, p.end, later(t.LastCommit, p.lastCommit)}
+		t = archiveapi.Tip{Timeline: p.segment.Timeline, End: p.end, LastCommit: later(t.LastCommit, p.lastCommit)}
 	}
 	return t
 }

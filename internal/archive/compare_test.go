@@ -164,10 +164,10 @@ func TestStartsTellAnotherHistoryFromAGap(t *testing.T) {
 		start archiveapi.ColdStart
 		want  Relation
 	}{
-		"the archive has that commit":       {archiveapi.ColdStart{1, firstSegment.Start + 3, hour(2)}, Unknown},
-		"the archive ends before the start": {archiveapi.ColdStart{1, firstSegment.Start + 5, hour(9)}, Unknown},
-		"a start of another timeline":       {archiveapi.ColdStart{2, firstSegment.Start + 2, hour(9)}, Unknown},
-		"only older commits follow it":      {archiveapi.ColdStart{1, firstSegment.Start + 2, hour(9)}, Conflict},
+		"the archive has that commit":       {archiveapi.ColdStart{Timeline: 1, End: firstSegment.Start + 3, Commit: hour(2)}, Unknown},
+		"the archive ends before the start": {archiveapi.ColdStart{Timeline: 1, End: firstSegment.Start + 5, Commit: hour(9)}, Unknown},
+		"a start of another timeline":       {archiveapi.ColdStart{Timeline: 2, End: firstSegment.Start + 2, Commit: hour(9)}, Unknown},
+		"only older commits follow it":      {archiveapi.ColdStart{Timeline: 1, End: firstSegment.Start + 2, Commit: hour(9)}, Conflict},
 	} {
 		own := LocalWAL{History: xlog.History{{Timeline: 1}}, Passed: func(xlog.Segment) bool { return true }, Starts: []archiveapi.ColdStart{c.start},
 			Read: func(_, _ xlog.LSN) ([]byte, error) { return nil, fs.ErrNotExist }}

@@ -39,7 +39,7 @@ func TestFormat1(t *testing.T) {
 	if gaps := c.WAL.Gaps(4 << 20); end != 0xC00100 || until.Unix() != 1772330401 || len(gaps) != 1 || !gaps[0].Recorded || c.WAL.LastArchived().End != 12<<20 {
 		t.Errorf("WAL up to %s at %s, gaps %v", end, until, gaps)
 	}
-	if want := []archiveapi.Tip{{1, end, until}}; !reflect.DeepEqual(c.Lost, want) {
+	if want := []archiveapi.Tip{{Timeline: 1, End: end, LastCommit: until}}; !reflect.DeepEqual(c.Lost, want) {
 		t.Errorf("lost commits %+v", c.Lost)
 	}
 	if s, ok := c.SettingsAt(Backup{}, end, time.Time{}); !ok || s.LSN != 12<<20 || s.Time.Unix() != 1772330400 {
@@ -91,7 +91,7 @@ func FuzzBackupInfo(f *testing.F) {
 		_, _ = parseInfo([]byte(text))
 		want := info
 		want.Label = strings.ToValidUTF8(text, "")
-		want.Tablespaces = []archiveapi.Tablespace{{want.Label, 1, want.Label}}
+		want.Tablespaces = []archiveapi.Tablespace{{Name: want.Label, OID: 1, Location: want.Label}}
 		if got, err := parseInfo(want.format("shop")); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v, %v", got, err)
 		}

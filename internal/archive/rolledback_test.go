@@ -22,7 +22,7 @@ func forkAt(t xlog.Timeline, segment int) cluster.Branch {
 
 // rollbackAt is the record of a timeline that ends in segment n at hour n, with the backup of hour 10.
 func rollbackAt(t xlog.Timeline, n int) Rollback {
-	return Rollback{archiveapi.Tip{t, lsnAt(n), hour(n)}, hour(10).Format(idFormat)}
+	return Rollback{archiveapi.Tip{Timeline: t, End: lsnAt(n), LastCommit: hour(n)}, hour(10).Format(idFormat)}
 }
 
 // rolledBackCatalog is syntheticCatalog with further timelines, which reach segment 39 too, and with
@@ -172,7 +172,7 @@ func TestGivenUpWALGoesWithTheLastBackupThatLeadsThere(t *testing.T) {
 		}, 30},
 		"no backup is healthy": {func(c *Catalog) { c.Backups = nil }, 0},
 	} {
-		catalog := rolledBackCatalog(t, []int{10, 30}, []cluster.Branch{forkAt(2, 15)}, Rollback{archiveapi.Tip{1, lsnAt(39), hour(20)}, hour(10).Format(idFormat)})
+		catalog := rolledBackCatalog(t, []int{10, 30}, []cluster.Branch{forkAt(2, 15)}, Rollback{archiveapi.Tip{Timeline: 1, End: lsnAt(39), LastCommit: hour(20)}, hour(10).Format(idFormat)})
 		c.change(catalog)
 		p, err := catalog.PlanPrune(Retention{Backups: 1}, now)
 		must(t, err)
@@ -211,7 +211,7 @@ func TestOnlyTheRecordedTipIsGivenUp(t *testing.T) {
 
 // A rollback that was abandoned has left its record, and a forced failover then loses the same commits.
 func TestRecordOfARollbackHidesNoLoss(t *testing.T) {
-	tip := archiveapi.Tip{1, firstSegment.Start + 3, hour(2)}
+	tip := archiveapi.Tip{Timeline: 1, End: firstSegment.Start + 3, LastCommit: hour(2)}
 	for name, c := range map[string]struct {
 		rolledBack []xlog.Timeline
 		want       int

@@ -12,7 +12,7 @@ import (
 // lose records a loss. It is a warning too.
 func (j *job) lose(kind archiveapi.LossKind, format string, args ...any) {
 	j.warn(format, args...)
-	j.result.Losses = append(j.result.Losses, archiveapi.Loss{kind, fmt.Sprintf(format, args...)})
+	j.result.Losses = append(j.result.Losses, archiveapi.Loss{Kind: kind, Text: fmt.Sprintf(format, args...)})
 }
 
 // forkAfter returns where the archive's highest timeline has left the catalog's, or 0 if that is unknown.

@@ -11,8 +11,8 @@ import (
 func TestInstallPage(t *testing.T) {
 	s, page := newSite(t), manualtest.Read(t, "cluster/install.md")
 	hosts := s.addThree("10.0.0")
-	deployOverSSH(s, page, hosts[2])
-	connectTheApplication(s, page, hosts[1])
+	deployOverSSH(s, page)
+	connectTheApplication(s, page)
 
 	manageDatabases(s, hosts[1])
 	for _, h := range hosts {
@@ -32,7 +32,7 @@ func manageDatabases(s *site, member *host) {
 	member.primary().sql("shop", "SET ROLE shop; "+page.Span("CREATE EXTENSION IF NOT EXISTS vector"))
 }
 
-func deployOverSSH(s *site, page *manualtest.Page, member *host) {
+func deployOverSSH(s *site, page *manualtest.Page) {
 	w := s.workstation
 	w.run(page.Block("holdfast cluster init").Text)
 	w.write(page.Span("orders/s3-credentials"), page.Block("[default]").Text)
@@ -41,24 +41,22 @@ func deployOverSSH(s *site, page *manualtest.Page, member *host) {
 	if _, sent := s.requests.Load("/services/T000/B000/XXXX"); !sent {
 		s.t.Error("the webhook got no test notification")
 	}
-	status := member.run(page.Span("holdfast status"))
+	status := w.run(page.Span("holdfast status --cluster orders"))
 	s.shows(status, page.Span("Failover: ready"))
 	s.shows(status, page.Block("sync standby").Output)
 }
 
-// connectTheApplication uses the workstation as the application's host.
-func connectTheApplication(s *site, page *manualtest.Page, member *host) {
-	w := s.workstation
-	member.run(page.Block("holdfast proxy issue").Text)
-	w.run("scp " + member.Addr + ":proxy.yaml .")
-	w.run(page.Block("holdfast-proxy@").Text)
+func connectTheApplication(s *site, page *manualtest.Page) {
+	w, web := s.workstation, s.add("web", "web1")
+	web.InstallPostgres(s.t)
+	w.run(page.Block("--proxy").Text)
+	w.run("scp -p orders/app.pgpass " + web.Addr + ":")
 	const query = ` -XAtw -c "SELECT current_user, pg_is_in_recovery()"`
 	address := strings.Replace(page.Span("127.0.0.1:6432"), ":", " -p ", 1)
-	w.await("PGPASSFILE=orders/app.pgpass psql -U app -h "+address+query, "app|f")
-	dsn := page.Span("holdfast dsn --config proxy.yaml")
+	web.await("PGPASSFILE=app.pgpass psql -U app -h "+address+query, "app|f")
+	dsn := page.Span("holdfast dsn --proxy --cluster orders")
 	s.shows(w.run(dsn), "…jdbc:postgresql://127.0.0.1:6432/app…")
-	s.shows(w.run(`PGPASSFILE=orders/app.pgpass psql "$(`+dsn+` --for libpq)"`+query), "app|f")
-	w.run("systemctl stop holdfast-proxy@orders")
+	s.shows(web.run("PGPASSFILE=app.pgpass psql '"+strings.TrimSpace(w.run(dsn+" --for libpq"))+"'"+query), "app|f")
 }
 
 func setUpByHand(s *site, page *manualtest.Page) {

@@ -155,7 +155,7 @@ func (s Server) grantReading(ctx context.Context, role string, d Database) (stat
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the schemas: %w", err)
 	}
-	statements = append(grants, "GRANT CONNECT, TEMPORARY ON DATABASE "+ident(d.Name)+" TO "+ident(role))
+	statements = append([]string{"GRANT CONNECT, TEMPORARY ON DATABASE " + ident(d.Name) + " TO " + ident(role)}, grants...)
 
 	// Before PostgreSQL 15, every role may create tables in the schema public.
 	writable, err := column(ctx, s, d.Name, "SELECT nspname FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oid, 'CREATE')")

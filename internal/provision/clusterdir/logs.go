@@ -31,7 +31,7 @@ func (m Member) logs(q logs.Query) logs.Source {
 	args := []string{"holdfast", "logs", "--" + LogStreamFlag, "--config", m.Config, "--since", q.Since.Format(time.RFC3339), fmt.Sprint("--follow=", q.Follow)}
 	return func(ctx context.Context, send func(logs.Entry)) error {
 		stdin, keepOpen := io.Pipe()
-		defer keepOpen.Close()
+		defer keepOpen.Close() //nolint:errcheck // a pipe
 		entries, stdout := io.Pipe()
 		decoded := make(chan error, 1)
 		go func() {

@@ -96,7 +96,7 @@ func (m Member) Run(ctx context.Context, c *Command) (output []byte, err error) 
 
 func (m Member) fetchOthers(ctx context.Context, c *Command) error {
 	r, w := io.Pipe()
-	defer r.Close()
+	defer r.Close() //nolint:errcheck // a pipe
 	go func() {
 		w.CloseWithError(m.SSH.Exec(ctx, remote.Cmd{Args: remote.Shell(othersScript, c.dir, c.Output), Stdout: w}))
 	}()
