@@ -214,6 +214,12 @@ func TestAgentMeetsPeersFromBefore1(t *testing.T) {
 	if r := n.Run("config", "set", "work_mem=12MB"); r.Code != 4 || !strings.Contains(r.Stderr, want) {
 		t.Errorf("config set: %s", r)
 	}
+	if r := n.Run("switchover", n.Name, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, want) {
+		t.Errorf("switchover: %s", r)
+	}
+	if r := n.Run("status"); strings.Contains(r.Stdout, "Failover: ready") || !strings.Contains(r.Stdout, want) {
+		t.Errorf("status: %s", r)
+	}
 	load.AwaitWrites()
 	upgradeStopped(t, c)
 	c.AwaitHealthy()

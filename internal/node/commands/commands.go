@@ -71,6 +71,9 @@ func (a *Admin) Deliver(x cluster.Answer) { a.pending.answer(x) }
 
 // Run carries out c here or forwards it to the member that can, and waits for the answer.
 func (a *Admin) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
+	if err := a.store.CheckPeers(); err != nil && c.Kind == cluster.Switchover {
+		return api.Reply{Text: err.Error()}, nil
+	}
 	if !c.Forwarded {
 		if c.Kind == cluster.FailoverAllowDataLoss && c.Confirm == nil {
 			c.Offers = a.archiveOffers(ctx, c)

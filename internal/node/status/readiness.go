@@ -3,12 +3,14 @@ package status
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/process"
 )
 
 // notReadyAlarmAfter keeps a switchover or an agent restart from raising the alarm.
@@ -25,12 +27,17 @@ type readiness struct {
 	obstacle atomic.Pointer[string]
 	basis    atomic.Pointer[cluster.State] // of the obstacle
 	unready  string                        // this member's cluster.Heartbeat.Unready; used only by the event loop
+	mixed    string                        // why the agents' versions do not fit; used only by the event loop
 	blocked  atomic.Bool                   // commits have been blocked for blockedAfter
 	since    time.Time                     // of the current obstacle; used only by the event loop
 }
 
 // UpdateReadiness runs at every tick of the event loop.
 func (r *Reporter) UpdateReadiness(s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat) {
+	r.readiness.mixed = ""
+	if err := r.store.CheckPeers(); err != nil {
+		r.readiness.mixed = strings.TrimPrefix(err.Error(), process.ErrRefused.Error()+": ")
+	}
 	r.readiness.update(r.proc.Self, s, heard, r.proc.Alarms)
 }
 
@@ -42,7 +49,7 @@ func (r *Reporter) CommitsBlocked() bool { return r.readiness.blocked.Load() }
 
 // update runs at every tick of the event loop.
 func (r *readiness) update(self cluster.NodeID, s cluster.State, heard map[cluster.NodeID]cluster.Heartbeat, board *alarm.Board) {
-	obstacle, v := s.UrgentObstacle(), s.View() // the others raise warnings of their own
+	obstacle, v := cmp.Or(r.mixed, s.UrgentObstacle()), s.View() // the others raise warnings of their own
 	r.unready = board.Active().Unready()
 	verdict := obstacle
 	for _, m := range v.ClusterState.S { // these have alarms of their own

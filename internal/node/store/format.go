@@ -76,6 +76,9 @@ func CommonFormat(r cluster.ClusterState, announced map[cluster.NodeID]int) (for
 	return format, behind
 }
 
+// CheckPeers returns an error while a connected agent is from before 1.0.
+func (s *Store) CheckPeers() error { return checkPeers(s.PeerFormats()) }
+
 // checkPeers refuses peers from before 1.0, which cannot read the states that this version writes.
 func checkPeers(announced map[cluster.NodeID]int) error {
 	var old []string

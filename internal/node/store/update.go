@@ -22,7 +22,7 @@ import (
 func (s *Store) RecordFormat(ctx context.Context, obs *observe.Observations) {
 	var logged time.Time
 	for pulse.Sleep(ctx, time.Second) {
-		if err := checkPeers(s.PeerFormats()); err != nil {
+		if err := s.CheckPeers(); err != nil {
 			if time.Since(logged) >= time.Minute {
 				s.proc.Log.Error("unsupported mix of versions", "error", err)
 				logged = time.Now()
@@ -79,7 +79,7 @@ func (s *Store) UpdateAnytime(ctx context.Context, change func(*cluster.ClusterS
 
 // TryUpdate is one attempt of UpdateAnytime.
 func (s *Store) TryUpdate(ctx context.Context, change func(*cluster.ClusterState) error) (cluster.ClusterState, error) {
-	if err := checkPeers(s.PeerFormats()); err != nil {
+	if err := s.CheckPeers(); err != nil {
 		return cluster.ClusterState{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*s.Timeout)
