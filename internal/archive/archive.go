@@ -60,6 +60,7 @@ type Archive struct {
 	// the mount point of the real one.
 	MayStart func(context.Context) error
 
+	asOf          time.Time
 	parent        bucket.Bucket // has the archives of the other major versions
 	recipients    []age.Recipient
 	recipientKeys []string // as configured
@@ -76,7 +77,7 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name), parent: b, recipientKeys: o.AgeRecipients}
+	a := &Archive{Cluster: name, Bucket: bucket.Sub(b, name), asOf: o.AsOf, parent: b, recipientKeys: o.AgeRecipients}
 	if a.recipients, err = o.recipients(); err != nil {
 		return nil, err
 	}

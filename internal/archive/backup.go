@@ -84,6 +84,7 @@ type Verification struct {
 	Skipped []string       `json:"skipped,omitempty"` // checks, with the reason
 	Damage  []*DamageError `json:"damage,omitempty"`
 	Failure string         `json:"failure,omitempty"` // of a check other than checksums
+	Suspect string         `json:"suspect,omitempty"` // the backup's; no check can clear it
 }
 
 var tarName = regexp.MustCompile(`^(data|\d{1,10})(?:_\d+)?\.tar$`)

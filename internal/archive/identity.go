@@ -44,6 +44,10 @@ func (a *Archive) requireIdentity(ctx context.Context) (Identity, error) {
 	if !errors.Is(err, ErrNoArchive) {
 		return id, err
 	}
+	if !a.asOf.IsZero() {
+		return id, fmt.Errorf("%w at %s as of %s: check the URL and the time. The store must keep versions with their original times; see docs/reference/backups.md#buckets-with-versions",
+			ErrNoArchive, a.URL(), a.asOf.Format(time.RFC3339))
+	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	deleted, versionsErr := bucket.HasOldVersions(ctx, a.Bucket, "")

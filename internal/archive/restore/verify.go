@@ -94,7 +94,7 @@ func (v *verifier) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	v.result.Backup = b.ID
+	v.result.Backup, v.result.Suspect = b.ID, b.Suspect
 	if v.result.Damage, err = v.archive.Check(ctx, v.catalog, v.backups, v.jobs(), v.Progress); err != nil {
 		return err
 	}

@@ -26,7 +26,8 @@ func newBackupVerifyCmd(env command.Env) *cobra.Command {
 run pg_verifybackup, replay the WAL, run pg_amcheck, and record the result in the archive.
 With a backup ID, check and restore only that backup, those that it builds on, and the WAL after it.
 
-Exit code 3 means that a check failed. Exit code 2 means that a check could not run.`,
+Exit code 3 means that a check failed, or that the backup is suspect.
+Exit code 2 means that a check could not run.`,
 		Example: "  holdfast backup verify --from s3://backups/pg/shop\n  holdfast backup verify --from s3://backups/pg/shop --checksums-only",
 		Args:    command.WantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -51,7 +52,7 @@ Exit code 3 means that a check failed. Exit code 2 means that a check could not 
 			} else if err != nil {
 				return archiveflags.WithExitCode(err)
 			}
-			if err := command.PrintResult(env, asJSON, v, printVerification); v.OK {
+			if err := command.PrintResult(env, asJSON, v, printVerification); v.OK && v.Suspect == "" {
 				return err
 			}
 			return command.WithCode(command.ExitBroken, command.ErrSilent)
@@ -69,6 +70,8 @@ func printVerification(w io.Writer, v archive.Verification) {
 	switch {
 	case !v.OK:
 		fmt.Fprintln(w, "Verification FAILED.")
+	case v.Suspect != "":
+		fmt.Fprintf(w, "Backup %s is NOT proven: %s. It may lack rows, which no check can show. Use another backup, or take a new one.\n", v.Backup, v.Suspect)
 	case v.EndLSN == 0:
 		fmt.Fprintln(w, "All checksums match. No restore was tried.")
 	default:

@@ -347,6 +347,9 @@ func TestSuspectBackup(t *testing.T) {
 	bad := regexp.MustCompile(`\d{8}T\d{6}`).FindString(created)
 	c.awaitAlarm(pagesDamaged, true)
 	c.Await("a backup from a sound member", func(s api.Status) bool { return s.Archive.LastBackupID > bad })
+	if r := a.Run("backup", "verify", bad, "--checksums-only"); r.Code != 3 || !strings.Contains(r.Stdout, "NOT proven") {
+		t.Errorf("the verification of a suspect backup: %s", r)
+	}
 	c.awaitSound("t")
 	list := a.MustRun("backup", "list")
 	if strings.Count(list, "SUSPECT") != 1 || !regexp.MustCompile(bad+".*SUSPECT").MatchString(list) {
