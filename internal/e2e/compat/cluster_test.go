@@ -211,12 +211,6 @@ func TestAgentMeetsPeersFromBefore1(t *testing.T) {
 		}
 		return nil
 	})
-	c.Eventually("the agent to have the cluster's state", func() error { // it meets its peers first
-		if s, err := n.Status(); err != nil || !s.Known {
-			return errors.New("not yet")
-		}
-		return nil
-	})
 	if r := n.Run("config", "set", "work_mem=12MB"); r.Code != 4 || !strings.Contains(r.Stderr, want) {
 		t.Errorf("config set: %s", r)
 	}

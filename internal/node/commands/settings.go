@@ -23,7 +23,9 @@ func (a *Admin) ServeSettings(ctx context.Context, q api.SettingsRequest) (out a
 	before, known := v.ClusterState.Settings, v.Known
 	after := before
 	var err error
-	switch {
+	switch mixed := a.store.CheckPeers(); {
+	case q.Change != nil && mixed != nil: // it may be why no majority is known
+		err = mixed
 	case !known || q.Change != nil && !s.Majority():
 		err = process.Refusal(errors.New("the cluster state is unavailable: start a majority of the agents"))
 	case q.Change != nil:
