@@ -50,9 +50,9 @@ holdfast cluster, the default is that member's Postgres.`,
   holdfast diagnose -h db1 -U monitor -d app
   holdfast diagnose "host=db1 user=monitor dbname=app" --for 60s --html db1.html
   holdfast diagnose service=production --json > db1.json`,
-		Args: func(_ *cobra.Command, args []string) error {
+		Args: func(cmd *cobra.Command, args []string) error {
 			if strings.HasPrefix(f.defaults.Host, "-") { // a bare -h before another flag
-				return pflag.ErrHelp
+				return askForHelp(cmd)
 			}
 			if len(args) > 1 {
 				return fmt.Errorf("give one DSN, in quotes if it contains spaces, as in: holdfast diagnose %q", "host=db1 user=monitor")
@@ -116,9 +116,14 @@ func (f *diagnoseFlags) defaultToMember(env command.Env, dsn string) error {
 // helpForBareHost keeps -h without a value as the way to ask for help.
 func helpForBareHost(cmd *cobra.Command, err error) error {
 	if bare, ok := errors.AsType[*pflag.ValueRequiredError](err); ok && bare.GetSpecifiedName() == "h" {
-		return pflag.ErrHelp
+		return askForHelp(cmd)
 	}
 	return cmd.Root().FlagErrorFunc()(cmd, err)
+}
+
+// askForHelp sets the flag too, which selects the short form.
+func askForHelp(cmd *cobra.Command) error {
+	return cmp.Or(cmd.Flags().Set("help", "true"), pflag.ErrHelp)
 }
 
 func (f diagnoseFlags) check() error {

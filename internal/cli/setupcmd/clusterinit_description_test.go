@@ -75,6 +75,7 @@ archive:
   backup_at: '02:30'
   verify_every: 2d
   verify_dir: /srv/verify
+  compression: gzip
   keep: 5
   keep_for: 30d
   copy_to: {url: 's3://two/pg', endpoint: 'http://127.0.0.1:2', region: r2, path_style: true, ca_file: /srv/s3b.crt,
