@@ -187,6 +187,12 @@ func WithLowIO(fn func() error) error {
 	return fn()
 }
 
+// writeProc neither creates nor truncates, because SQLite's commit gate holds such an open.
 func writeProc(pid int, file string, value int) error {
-	return os.WriteFile(fmt.Sprintf("/proc/%d/%s", pid, file), []byte(strconv.Itoa(value)), 0)
+	f, err := os.OpenFile(fmt.Sprintf("/proc/%d/%s", pid, file), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(strconv.Itoa(value))
+	return errors.Join(err, f.Close())
 }
