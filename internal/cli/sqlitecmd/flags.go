@@ -199,7 +199,7 @@ func sqliteError(err error) error {
 	switch {
 	case slices.ContainsFunc([]error{errkind.ErrRefused, replica.ErrClaimLost}, is):
 		return command.WithCode(command.ExitRefused, err)
-	case slices.ContainsFunc([]error{replica.ErrDamaged, dbfile.ErrCorrupt}, is):
+	case slices.ContainsFunc([]error{replica.ErrDamaged, dbfile.ErrCorrupt, errkind.ErrIncomplete}, is):
 		return command.WithCode(command.ExitBroken, err)
 	case slices.ContainsFunc([]error{errkind.ErrInvalid, dbfile.ErrNotDatabase, replica.ErrEmpty, replica.ErrFormat, replica.ErrKey, bucket.ErrDenied, bucket.ErrNoBucket}, is):
 		return command.WithCode(command.ExitUsage, err)

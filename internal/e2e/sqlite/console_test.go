@@ -247,7 +247,7 @@ func TestStartThatNeedsTheWriteLock(t *testing.T) {
 				a.restoredDirectory().beside("other.db").has("meanwhile ")
 			}
 			a.check(a.cmd.Process.Signal(syscall.SIGTERM))
-			a.exits(130, "end the write transaction of process")
+			a.exits(3, "end the write transaction of process")
 			if strings.Contains(a.output(), "complete=true") {
 				t.Error("the stop was called complete")
 			}

@@ -122,6 +122,20 @@ func TestStopAfterLitestreamHasEnded(t *testing.T) {
 	s.restored().has("a b ")
 }
 
+// The unit counts 130 as a success.
+func TestStopThatCannotUploadFails(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onS3(t, s3test.Start)
+	a := s.host().insert("a").replicate().healthy()
+	s.s3.Stop()
+	s.check(a.insert("b").cmd.Process.Signal(syscall.SIGTERM))
+	<-a.exited
+	a.exits(3, "start again to upload them")
+	s.s3.Resume(t)
+	a.once(0, "complete=true")
+	s.restored().has("a b ")
+}
+
 func TestReaderAfterARollback(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)

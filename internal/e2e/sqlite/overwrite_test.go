@@ -112,7 +112,7 @@ func TestRestartAfterAnOverwrite(t *testing.T) {
 		a.copyFiles(a.backup, a.db)
 		a.answers("/health", 503, "overwritten")
 		a.check(a.cmd.Process.Signal(syscall.SIGTERM))
-		a.exits(130, "could not be uploaded")
+		a.exits(3, "could not be uploaded")
 		a.run(4, "was overwritten", a.replicating("true")...)
 		a.run(4, "was overwritten", a.replicating("true")...)
 		a.remove("", "-wal", "-shm")

@@ -8,8 +8,9 @@ import (
 
 // Errors that callers tell apart with errors.Is.
 var (
-	ErrRefused = errors.New("refused")       // a safety check failed
-	ErrInvalid = errors.New("invalid input") // a path or an option is wrong
+	ErrRefused    = errors.New("refused")         // a safety check failed
+	ErrInvalid    = errors.New("invalid input")   // a path or an option is wrong
+	ErrIncomplete = errors.New("incomplete stop") // the bucket may lack commits of the application
 )
 
 // classified is an error of a kind that does not show in its message.

@@ -31,6 +31,9 @@ type ending struct {
 	toGuest  bool // another process on this host takes over, and its application is paused
 }
 
+// isPlanned reports whether no failure or claim has caused the stop, so that the stop's own result decides the exit code.
+func (e ending) isPlanned() bool { return !e.fenced && !e.unfit && !e.crashed }
+
 // fence gives way to a newer epoch. If that is still waiting, it gets every commit.
 func (p *Primary) fence(next *replica.Epoch) error {
 	p.Log.Warn("newer epoch claimed, stopping", "epoch", next.Number, "host", next.Host)
@@ -140,6 +143,9 @@ func (p *Primary) shutDown(why ending) error {
 	}
 	reportErr := p.writeLastHeartbeat(m.Epoch, beat, p.Dir.SealAtStart && request.Standbys != plan.NoStandby)
 	err = cmp.Or(err, reportErr)
+	if err != nil && why.isPlanned() && !errors.Is(err, errUnmarked) {
+		err = errkind.With(err, errkind.ErrIncomplete)
+	}
 	if errors.Is(err, dbfile.ErrReplaced) {
 		return fmt.Errorf("the last commits could not be uploaded: %w", err)
 	} else if err != nil {

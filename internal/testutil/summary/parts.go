@@ -105,7 +105,7 @@ var parts = map[string]part{
 		{"two versions on one host", in("e2e/sqlite", `NewVersionTakesOverOnTheSameHost FaultsWhileTwoVersionsRun NewVersionThatIsRemoved ThreeVersionsAtOnce
 			StandbyAnswersOnlyTheProxysOwnCheck`)},
 		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
-			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded
+			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded StopThatCannotUploadFails
 			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
 		{"sealed copies", in("e2e/sqlite", `StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket OpenWriteTransactionFailsAHandover LostLeaseSeals
 			CommitOfATransactionThatOutlastsADeployIsKept RestartWithoutExecKeepsTheApplicationWriting UnsealCopiesOfAStandby UnsealAsRoot IdleConnection/deploy`)},
