@@ -92,7 +92,7 @@ func (l *line) directory(env command.Env) (*clusterdir.Dir, error) {
 	case given && l.path == "proxy":
 		return nil, errors.New("the proxy runs on the application's host: install it with `holdfast cluster deploy DIR --proxy HOST`")
 	case given:
-		return clusterdir.Open(path)
+		return clusterdir.Open(clusterdir.Find(path))
 	case l.path != "proxy" && !l.namesItsSubject(env) && clusterdir.Is("."):
 		if dir, err := clusterdir.Open("."); err != nil || !dir.OnMember() || l.member != "" {
 			return dir, err

@@ -55,7 +55,7 @@ func newCertRenewCmd(env command.Env) *cobra.Command {
 			if days < 1 || days > 36500 {
 				return fmt.Errorf("--days %d: use 1 to 36500", days)
 			}
-			o.Dir, o.NotAfter = args[0], time.Now().UTC().AddDate(0, 0, days)
+			o.Dir, o.NotAfter = clusterdir.Find(args[0]), time.Now().UTC().AddDate(0, 0, days)
 			results, err := certrenew.Run(cmd.Context(), o)
 			if err != nil {
 				return err

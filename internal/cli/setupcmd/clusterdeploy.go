@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/provision/deploy"
 )
 
@@ -38,7 +39,7 @@ func newClusterDeployCmd(env command.Env) *cobra.Command {
 		Example: "  holdfast cluster deploy orders --ssh-user root --proxy web1 --containers\n  holdfast cluster deploy orders --keep-for 30d --bucket-key new-credentials\n  holdfast cluster deploy orders --upgrade --reboot",
 		Args:    command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Dir, o.DatabaseGiven = args[0], cmd.Flags().Changed("database")
+			o.Dir, o.DatabaseGiven = clusterdir.Find(args[0]), cmd.Flags().Changed("database")
 			if cmd.Flags().Changed("keep") && o.Keep < 1 {
 				return errors.New("--keep: use 1 or more backups; to keep all, give --keep-for forever")
 			}

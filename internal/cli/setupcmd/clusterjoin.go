@@ -31,7 +31,7 @@ func newClusterJoinCmd(env command.Env) *cobra.Command {
 		Example: "  holdfast cluster join orders --node d=10.0.0.4 --node e=10.0.0.5\n  holdfast cluster join orders --node w=10.0.0.9,witness",
 		Args:    command.WantArgs(1, 1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			j.Dir = args[0]
+			j.Dir = clusterdir.Find(args[0])
 			result, text := Generated{Dir: j.Dir, CAKey: clustergen.CAKeyPath(j.Dir)}, env.Stdout
 			if asJSON {
 				text = env.Stderr

@@ -71,6 +71,17 @@ func Is(dir string) bool {
 	return err == nil
 }
 
+// Find returns dir, or the working directory if that is the cluster's directory which dir names from its parent.
+// A command such as `cluster deploy orders` thus works in orders too.
+func Find(dir string) string {
+	working, err := os.Getwd()
+	namesWorking := err == nil && filepath.Base(working) == filepath.Clean(dir)
+	if namesWorking && Is(".") && !Is(dir) {
+		return "."
+	}
+	return dir
+}
+
 // Open reads dir. It needs no key, and contacts no host.
 func Open(dir string) (*Dir, error) {
 	names, err := NodeNames(dir)
