@@ -31,7 +31,8 @@ func newDSNCmd(env command.Env) *cobra.Command {
 		Use:   "dsn",
 		Short: "Print connection strings for the cluster or its proxy",
 		Long: "With --proxy, or a proxy.yaml as --config, print strings for `holdfast proxy`. They name one address\n" +
-			"and need no timeouts. --proxy alone takes a running proxy from the agent, preferably one on this host.\n\n" +
+			"and need no timeouts. --proxy alone takes a running proxy from the agent, preferably one on this host.\n" +
+			"On a host that has only a proxy, --config defaults to the proxy.yaml in /etc/holdfast.\n\n" +
 			"Otherwise print multi-host strings, with which the driver looks for the primary itself. The members\n" +
 			"come from the local agent, with the current primary first, or from --config if no agent is running.\n\n" +
 			"The strings contain no password: libpq-based drivers read ~/.pgpass or $PGPASSWORD.\n" +
@@ -53,6 +54,7 @@ func newDSNCmd(env command.Env) *cobra.Command {
 			}
 			o.Database = cmp.Or(o.Database, o.User)
 			proxy.read = o.Replica
+			f.Config = cmp.Or(f.Config, installedProxyFile(env))
 			wantsProxy := proxy.address != "" || proxy.pool || proxy.direct
 			if proxy.address == "" && (wantsProxy || dsn.Form(form) == dsn.Node) {
 				proxy.address = anyProxy

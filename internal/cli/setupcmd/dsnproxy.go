@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 
@@ -27,6 +28,16 @@ var errNoProxy = errors.New("no proxy is running: start `holdfast proxy`, or nam
 type proxyChoice struct {
 	address            string // empty, anyProxy or host:port
 	pool, direct, read bool
+}
+
+// installedProxyFile returns the only proxy.yaml of an application's host, or "" if there is an agent to ask.
+func installedProxyFile(env command.Env) string {
+	agents, _ := filepath.Glob("/run/holdfast/*/admin.sock") // the patterns are valid
+	proxies, _ := filepath.Glob("/etc/holdfast/*/proxy.yaml")
+	if len(proxies) != 1 || len(agents) > 0 || localnode.ConfigFile(env, "") != "" {
+		return ""
+	}
+	return proxies[0]
 }
 
 // find returns the proxy's port, or nil if the strings are to name the members.

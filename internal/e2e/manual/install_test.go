@@ -57,6 +57,8 @@ func connectTheApplication(s *site, page *manualtest.Page) {
 	dsn := page.Span("holdfast dsn --proxy --cluster orders")
 	s.shows(w.run(dsn), "…jdbc:postgresql://127.0.0.1:6432/app…")
 	s.shows(web.run("PGPASSFILE=app.pgpass psql '"+strings.TrimSpace(w.run(dsn+" --for libpq"))+"'"+query), "app|f")
+	s.shows(web.run("holdfast dsn --proxy"), "…jdbc:postgresql://127.0.0.1:6432/app…")
+	s.shows(w.run("cd orders; holdfast cluster deploy orders --dry-run"), "Checks passed.…")
 }
 
 func setUpByHand(s *site, clusterInit string) {
