@@ -37,3 +37,26 @@ func TestDifferentFaults(t *testing.T) {
 		}
 	}
 }
+
+// The demo cuts off the standbys first in the setups that have any.
+func TestOneKindOfPowerCutForEachSetupIsTimed(t *testing.T) {
+	run := &result.Run{Schema: result.Schema, Study: "x", Started: "2026-01-31T12:00:00Z", Simulated: true}
+	textWith := func(setup string, lagMs int) string {
+		run.Cells = append(run.Cells, result.Cell{
+			Setup: setup, Experiment: "power-off", Fault: "host-power", Params: map[string]any{"disk": "local-nvme", "lag_ms": lagMs}, Verdict: result.Held, Simulated: true,
+			Promise: &result.Promise{Lose: result.LoseNothing}, Metrics: map[string]float64{"acked": 10, "lost": 0, "first_ack_ms": 5},
+		})
+		var b strings.Builder
+		if err := Text(&b, run, TextOptions{Width: 100}); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Join(strings.Fields(b.String()), " ")
+	}
+	textWith("pg-single", 0)
+	if text := textWith("holdfast", 200); strings.Contains(text, "varies") || !strings.Contains(text, "conditions differ") {
+		t.Errorf("want a time for each setup, and why they differ:\n%s", text)
+	}
+	if text := textWith("holdfast", 0); !strings.Contains(text, "power cuts without replication lag") {
+		t.Errorf("want only the times of plain power cuts:\n%s", text)
+	}
+}

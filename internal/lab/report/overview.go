@@ -238,23 +238,32 @@ func (o *overview) nameFaults(faults []*result.Group) {
 	}
 }
 
-// comparableFaults selects the groups whose times can be compared: all if there is one kind of fault,
-// or else plain power cuts. A median over mixed faults mostly reflects the mix.
+// comparableFaults selects the groups whose times can be compared: all if there is one kind of fault, or one
+// kind of power cut for each setup, or else plain power cuts. A median over mixed faults mostly reflects the mix.
 func comparableFaults(groups []result.Group) (timed func(*result.Group) bool, which string) {
 	plain, _ := result.FaultNoun("host-power", "")
 	kind := func(g *result.Group) string {
 		one, _ := result.FaultNoun(g.Fault(), g.Experiment)
 		return strings.TrimSuffix(one+", "+result.Conditions(g.Params), ", ")
 	}
-	kinds := map[string]bool{}
+	kinds, ofSetup, onePowerCutEach := map[string]bool{}, map[baseKey]string{}, true
 	for i := range groups {
-		if groups[i].IsFault() {
-			kinds[kind(&groups[i])] = true
+		g := &groups[i]
+		if !g.IsFault() {
+			continue
 		}
+		earlier, seen := ofSetup[keyOf(g)]
+		if g.Fault() != "host-power" || seen && earlier != kind(g) {
+			onePowerCutEach = false
+		}
+		kinds[kind(g)], ofSetup[keyOf(g)] = true, kind(g)
 	}
+	all := func(*result.Group) bool { return true }
 	switch {
 	case len(kinds) < 2:
-		return func(*result.Group) bool { return true }, ""
+		return all, ""
+	case onePowerCutEach:
+		return all, "each setup’s own power cuts, whose conditions differ"
 	case kinds[plain]:
 		which = "power cuts without replication lag"
 	}
