@@ -144,8 +144,12 @@ func (r *recorder) bursts() string {
 	if n < burstLeast || held < burstShare*all {
 		return ""
 	}
-	return fmt.Sprintf("%.0f %% of the time went to %d flushes of %.0f ms on average (throttling or other load), so the median understates the cost",
-		100*held/all, n, held/float64(n)/1e6)
+	meanMs, decimals := held/float64(n)/1e6, 0
+	if meanMs < 10 {
+		decimals = 2
+	}
+	return fmt.Sprintf("%.0f %% of the time went to %d flushes of %.*f ms on average (throttling or other load), so the median understates the cost",
+		100*held/all, n, decimals, meanMs)
 }
 
 // median of a window that is not empty, in ns. A longer stall is no window and shows in

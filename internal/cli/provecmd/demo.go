@@ -136,7 +136,7 @@ func demoPowerCut(cmd *cobra.Command, env command.Env, study *config.Study, f la
 	runner.Command, runner.Budget = labCommand(study.Name, seed, f), demo.Budget
 	runner.AfterCell = func(done, total int) {
 		if !p.Terminal && done < total && done%max(total/4, 1) == 0 {
-			p.Progress.Step(fmt.Sprintf("  %d of %d measurements done", done, total))
+			p.Progress.Step(fmt.Sprintf("  %d of up to %d measurements done", done, total))
 		}
 	}
 	return runner.Run(cmd.Context())

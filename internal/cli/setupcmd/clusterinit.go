@@ -222,8 +222,24 @@ func initSteps(o clusterInit) string {
 	etc := o.layout.Etc
 	p("Created %s with one directory per node and the CA key %s.", o.out, clustergen.CAKeyPath(o.out))
 	p("Keep it safe: you need it to replace a host, and anyone with the CA key can join the cluster.")
-	if filepath.Dir(etc) == "/etc/holdfast" {
-		p("\nTo install and start it on Debian or Ubuntu hosts, run `holdfast cluster deploy %s`. Or by hand:", shellword.Join(o.out))
+	canDeploy := filepath.Dir(etc) == "/etc/holdfast"
+	if canDeploy {
+		p("\nTo install and start it on Debian or Ubuntu hosts, run:\n\n  holdfast cluster deploy %s", shellword.Join(o.out))
+	}
+	p("\n%s\n\n%s", o.modeAdvice(), archiveAdvice(o.spec))
+	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
+	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
+		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +
+			"add a rule such as `hostssl all all 203.0.113.7/32 scram-sha-256` before you install the hosts.")
+	}
+	if !o.spec.Notify.Enabled() {
+		p("\nGive --notify here or to `cluster deploy`, or nobody is told of alarms; see docs/notifications.md.")
+	}
+	if o.memory == "" && o.spec.FromArchive.URL == "" { // a restore brings its settings along
+		p("\nWithout --memory, Postgres keeps its small default memory settings (shared_buffers = 128MB).")
+	}
+	if canDeploy {
+		p("\nOnly if you do not use `cluster deploy`, set up the hosts by hand:")
 	}
 	p("\n1. Install holdfast and PostgreSQL on each host, then copy the node directories:\n")
 	for _, n := range o.spec.Nodes {
@@ -242,17 +258,5 @@ func initSteps(o clusterInit) string {
 	}
 	p("\n3. The first node %s and the others clone it. Check on any host:\n\n  holdfast status --config %s/node.yaml",
 		firstNodeAction(o.spec, o.archives.recovery.Options.Target), etc)
-	p("\n%s\n\n%s", o.modeAdvice(), archiveAdvice(o.spec))
-	p("\nClients may connect by these rules (postgres.hba in each node.yaml):\n\n  %s", strings.Join(o.spec.HBA, "\n  "))
-	if slices.ContainsFunc(o.spec.HBA, func(l string) bool { return slices.Contains(strings.Fields(l), "samenet") }) {
-		p("\nOther clients get \"no pg_hba.conf entry\". To allow them,\n" +
-			"add a rule such as `hostssl all all 203.0.113.7/32 scram-sha-256` before you copy the directories.")
-	}
-	if !o.spec.Notify.Enabled() {
-		p("\nWithout --notify, nobody is told of alarms unless you scrape the metrics; see docs/notifications.md.")
-	}
-	if o.memory == "" && o.spec.FromArchive.URL == "" { // a restore brings its settings along
-		p("\nWithout --memory, Postgres keeps its small default memory settings (shared_buffers = 128MB).")
-	}
 	return b.String()
 }

@@ -364,7 +364,7 @@ func printSQLiteNotifications(w io.Writer, s replica.Status) {
 		}
 		line := n.Host + ": " + strings.Join(channels, ", ")
 		if n.PingWithheld != "" && n.Role == replica.RolePrimary {
-			line += "; ping WITHHELD: " + n.PingWithheld
+			line += "; last ping WITHHELD: " + n.PingWithheld
 		}
 		fmt.Fprintln(w, "Notifications  ", termtext.Clean(line))
 	}

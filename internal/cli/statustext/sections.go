@@ -113,7 +113,7 @@ func notifyLine(s api.Status) string {
 		return ""
 	}
 	if withheld != "" {
-		withheld = "; ping WITHHELD, because " + withheld
+		withheld = "; last ping WITHHELD, because " + withheld
 	}
 	return "Notifications: " + strings.Join(channels, ", ") + withheld + "\n"
 }
