@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -16,7 +17,7 @@ import (
 // full-disks leaves every member 400 MB, and fills a table until the cluster refuses. The undo drops the
 // table, before or after it has enlarged the disks.
 var _ = register(operation{name: "full-disks", kind: fault, roles: primaryOnly, claims: aCopy | membership | oldBackups | postgresVersion, needsCommits: true,
-	tells: []string{"disk-reserve"}, run: func(a *act) func() {
+	tells: []string{"disk-reserve"}, warnsFirst: alarm.DiskSpace, run: func(a *act) func() {
 		members := a.members()
 		for _, m := range members {
 			a.try(func() error { return a.leaveFree(m, 400<<20) })

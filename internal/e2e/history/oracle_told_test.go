@@ -66,9 +66,25 @@ func (a *act) checkToldOnce(began time.Time, key string) {
 		return
 	}
 	messages := slices.DeleteFunc(a.inbox.since(began), func(m message) bool { return a.hasOtherCause(m, began) })
-	if !isFaultAndEnd(messages) {
+	if !isFaultAndEnd(withoutWarning(messages, a.op.warnsFirst)) {
 		failf(toldOnce, "want one message about %s and one about its end, got %v", key, messages)
 	}
+}
+
+// withoutWarning leaves out a first message that has only this kind of warning, and the ends of such warnings.
+func withoutWarning(messages []message, kind alarm.Kind) []message {
+	isOther := func(e notify.PayloadEvent) bool { return e.Kind != kind || e.State != notify.Firing }
+	if kind == "" || len(messages) == 0 || slices.ContainsFunc(messages[0].Events, isOther) {
+		return messages
+	}
+	var rest []message
+	for _, m := range messages[1:] {
+		m.Events = slices.DeleteFunc(slices.Clone(m.Events), func(e notify.PayloadEvent) bool { return e.Kind == kind && e.State == notify.Resolved })
+		if len(m.Events) > 0 {
+			rest = append(rest, m)
+		}
+	}
+	return rest
 }
 
 // isFaultAndEnd leaves out one failover that ended after the first message was sent. That has a
@@ -90,6 +106,8 @@ func TestFaultAndEnd(t *testing.T) {
 	events := map[string]notify.PayloadEvent{
 		"fault":    {State: notify.Firing},
 		"end":      {State: notify.Resolved},
+		"warning":  {State: notify.Firing, Kind: alarm.DiskSpace},
+		"relief":   {State: notify.Resolved, Kind: alarm.DiskSpace},
 		"failover": {State: notify.Happened, Kind: "primary-changed", Since: now.Add(time.Minute)},
 		"earlier":  {State: notify.Happened, Kind: "primary-changed", Since: now.Add(-time.Minute)},
 	}
@@ -102,6 +120,13 @@ func TestFaultAndEnd(t *testing.T) {
 		"fault failover+end end":      false,
 		"fault failover+fault end":    false,
 		"fault failover failover+end": false,
+
+		"warning fault end relief":         true,
+		"warning fault end+relief":         true,
+		"warning relief":                   false,
+		"fault end relief":                 false,
+		"fault warning end relief":         false,
+		"warning warning fault end relief": false,
 	} {
 		var messages []message
 		for names := range strings.FieldsSeq(told) {
@@ -111,7 +136,7 @@ func TestFaultAndEnd(t *testing.T) {
 			}
 			messages = append(messages, m)
 		}
-		if got := isFaultAndEnd(messages); got != want {
+		if got := isFaultAndEnd(withoutWarning(messages, alarm.DiskSpace)); got != want {
 			t.Errorf("%s: got %t", told, got)
 		}
 	}

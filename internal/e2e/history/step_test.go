@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 )
 
@@ -73,6 +74,7 @@ type operation struct {
 
 	// tells lists the kinds of notification, one of which must arrive if the operation lasts.
 	tells          []string
+	warnsFirst     alarm.Kind       // is told before that, if the fault comes slowly
 	mayRepeat      bool             // the manual allows duplicates of that notification
 	stopsMember    bool             // two such stops at once may block commits, which the manual calls a fault
 	losesCopy      bool             // beside a second fault, that may be the only copy of a commit
