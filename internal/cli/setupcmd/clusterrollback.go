@@ -82,7 +82,7 @@ func rollbackError(err error) error {
 	case api.FailureInvalid:
 		return command.WithCode(command.ExitUsage, err)
 	case api.FailureNoSpace:
-		return command.WithCode(command.ExitRefused, err)
+		return command.WithCode(command.ExitRefused, fmt.Errorf("%w. Free space or enlarge the disk, and run the command again", err))
 	case api.FailureOutage:
 	}
 	return localnode.WithExitCode(err)

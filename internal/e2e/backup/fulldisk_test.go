@@ -202,6 +202,35 @@ func TestFullDisksRefuseWrites(t *testing.T) {
 	})
 }
 
+func TestRollbackWaitsForDiskSpace(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newSmallDisks(t, "required", 460)
+	c.must(c.app(fmt.Sprintf(insertEvents, 60000)))
+	c.load.Stop()
+	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+	c.must(c.app("DELETE FROM public.events WHERE id > 10"))
+	wantEvents := func(count int) {
+		t.Helper()
+		c.awaitReady()
+		if got := c.Primary().Exec(clustertest.AppUser, "SELECT count(*) FROM public.events"); got != fmt.Sprint(count) {
+			t.Fatalf("there are %s events, want %d", got, count)
+		}
+	}
+
+	refused := c.Primary().Run("cluster", "rollback", target, "--yes")
+	c.wantText(refused.String(), "not enough disk space", "the copy needs about", "must stay free for the running database", "enlarge the disk")
+	if refused.Code != 4 {
+		t.Errorf("want a refusal: %s", refused)
+	}
+	wantEvents(10)
+
+	for _, n := range c.Nodes {
+		c.must(unix.Mount("", c.disk(n), "", unix.MS_REMOUNT, "size=1500m"))
+	}
+	c.Primary().MustRun("cluster", "rollback", target, "--yes")
+	wantEvents(60000)
+}
+
 func TestFullDisks(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	exits := map[string]func(*smallDisks){

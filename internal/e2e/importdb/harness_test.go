@@ -190,8 +190,12 @@ type move struct {
 
 // newMove uses the cluster's own programs for the source if major is 0.
 func newMove(t testing.TB, major int, settings ...string) *move {
-	// A busy machine must not cause failovers that the test did not ask for.
-	m := &move{t: t, Cluster: clustertest.New(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})}
+	return newMoveInto(t, clustertest.Options{}, major, settings...)
+}
+
+func newMoveInto(t testing.TB, o clustertest.Options, major int, settings ...string) *move {
+	o.InitFlags = append(o.InitFlags, "--profile", "patient") // a busy machine must not cause failovers that the test did not ask for
+	m := &move{t: t, Cluster: clustertest.New(t, o)}
 	bin := m.BinDir
 	if major != 0 {
 		bin = testenv.PostgresMajor(t, major)

@@ -58,7 +58,7 @@ var parts = map[string]part{
 		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
-		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks")},
+		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks RollbackWaitsForDiskSpace")},
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
@@ -81,7 +81,7 @@ var parts = map[string]part{
 	}},
 
 	"upgrade": {parallel: 1, guards: []guard{
-		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut")},
+		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut NoRollbackIntoAnImport")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
