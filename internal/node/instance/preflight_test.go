@@ -282,7 +282,10 @@ func TestAdopt(t *testing.T) {
 	must(t, err)
 	text = append(text, "data_directory = '/nonexistent/main'\t\t# use data in another directory\nhba_file='/nonexistent/pg_hba.conf'\n"...) // as in a distribution's
 	must(t, os.WriteFile(conf, text, 0o600))
-	inc, err := p.Adopt(t.Context())
+	must(t, os.WriteFile(filepath.Join(p.cfg.DataDir, "pg_hba.conf.before-holdfast"), []byte("# from an earlier move\n"), 0o600))
+	_, err = p.Adopt(t.Context())
+	must(t, err)
+	inc, err := p.Adopt(t.Context()) // as after an interruption
 	must(t, err)
 	if kept, err := os.ReadFile(filepath.Join(p.cfg.DataDir, "pg_hba.conf.before-holdfast")); err != nil || string(kept) != string(rules) {
 		t.Errorf("its own rules are lost: %v, %q", err, kept)

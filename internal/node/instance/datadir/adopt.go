@@ -36,12 +36,12 @@ func (dd *Directory) Adopt(ctx context.Context) (cluster.Incarnation, error) {
 		return 0, err
 	}
 	for _, name := range []string{"pg_hba.conf", "pg_ident.conf"} { // holdfast replaces these
-		if fileops.Exists(filepath.Join(dir, name+backupSuffix)) {
-			continue // saved by an earlier attempt
-		}
 		text, err := dd.ReadAsPostgres(filepath.Join(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
+		}
+		if strings.HasPrefix(string(text), pgconf.WrittenHeader) && fileops.Exists(filepath.Join(dir, name+backupSuffix)) {
+			continue // an earlier attempt has saved and replaced it
 		}
 		if err == nil {
 			err = dd.WriteIfChanged(filepath.Join(dir, name+backupSuffix), string(text))

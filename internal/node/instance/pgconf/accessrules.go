@@ -35,7 +35,7 @@ const identMap = "holdfast"
 // HBAHeader returns the first line of pg_hba.conf. It is a stored format: a restarted or
 // upgraded agent reads the access mode from it.
 func HBAHeader(d AccessMode) string {
-	return fmt.Sprintf("# Written by holdfast: changes here are lost. The door is %s.\n", d)
+	return fmt.Sprintf("%s The door is %s.\n", WrittenHeader, d)
 }
 
 // HBAText renders pg_hba.conf. holdfast's rules come first, so no user rule can match its

@@ -143,7 +143,7 @@ func (cf *Config) WALSyncMethod() string {
 func (cf *Config) durableText(ssn cluster.SSN) string {
 	own, users := cf.UserConfig(), cf.PostgresqlConf()
 	var b strings.Builder
-	b.WriteString("# Written by holdfast: changes here are lost. Use `holdfast config set` or node.yaml.\n")
+	b.WriteString(WrittenHeader + " Use `holdfast config set` or node.yaml.\n")
 	for _, name := range slices.Sorted(maps.Keys(own.Settings)) {
 		if value := own.Settings[name]; !isForcedValue(name, value, cf.Reader) {
 			fmt.Fprintf(&b, "%s = %s\n", name, QuoteValue(value))
@@ -197,11 +197,14 @@ func (cf *Config) Write(ssn cluster.SSN) error {
 	return cf.cleanAutoConf()
 }
 
+// WrittenHeader begins each file of a data directory that holdfast replaces. It is a stored format.
+const WrittenHeader = "# Written by holdfast: changes here are lost."
+
 // IdentText renders pg_ident.conf, which maps system users and certificate names to holdfast's
 // roles.
 func (cf *Config) IdentText() string {
 	var b strings.Builder
-	b.WriteString("# Written by holdfast: changes here are lost.\n")
+	b.WriteString(WrittenHeader + "\n")
 	for _, u := range []string{"root", cf.User.Name} {
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleAgent)
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleRescue)
