@@ -75,7 +75,6 @@ type parsed struct {
 }
 
 var (
-	separator = regexp.MustCompile(`^---(\s|$)`)
 	// placeholder matches ${NAME:=default} and {{ .Name }}.
 	placeholder = regexp.MustCompile(`\$\{[^{}\n]*\}|\{\{[^{}:\n]*\}\}`)
 	controlFlow = regexp.MustCompile(`(?m)^\s*(\{\{.*\}\}|[{#]%.*%[}#])\s*$`)
@@ -149,12 +148,17 @@ func parseYAMLStream(name, content string, strict bool) (p parsed, err error) {
 func splitDocuments(content string) (sources []string) {
 	var from, at int
 	for line := range strings.Lines(content) {
-		if at > 0 && strings.HasPrefix(line, "---") && separator.MatchString(line) {
+		if at > 0 && isSeparator(line) {
 			sources, from = append(sources, content[from:at]), at
 		}
 		at += len(line)
 	}
 	return append(sources, content[from:]+"\n")
+}
+
+func isSeparator(line string) bool {
+	rest, found := strings.CutPrefix(line, "---")
+	return found && (rest == "" || strings.ContainsAny(rest[:1], " \t\n\f\r"))
 }
 
 func hasControlFlow(source string) bool {
