@@ -34,9 +34,9 @@ type pair struct {
 	dir, path string
 	sender    *stream.Sender
 	receiver  *stream.Receiver
-	gated     chan func() // runs on the thread behind the gate
-	failing   atomic.Bool // the next commit fails after the standby has it
-	restore   func()      // the descriptors after that
+	gated     chan func()            // runs on the thread behind the gate
+	failing   atomic.Bool            // the next commit fails after the standby has it
+	restore   atomic.Pointer[func()] // the descriptors after that
 
 	mu      sync.Mutex // while a statement or an upload runs
 	uploads []upload
@@ -164,13 +164,14 @@ func (p *pair) admit(w gate.Write) bool {
 			_ = unix.Dup3(readOnly, fd, 0)
 		}
 	}
-	p.restore = func() {
+	restore := func() {
 		for fd, original := range saved {
 			_ = unix.Dup3(original, fd, 0)
 			_ = unix.Close(original)
 		}
 		_ = unix.Close(readOnly)
 	}
+	p.restore.Store(&restore)
 	return ok
 }
 
@@ -305,7 +306,7 @@ func TestStandbyHasEachCommitWhenItReturns(t *testing.T) {
 						p.failing.Store(false) // the standby was given up
 						break
 					}
-					p.restore()
+					(*p.restore.Load())()
 					if random.IntN(2) == 0 {
 						p.check(application.execGated(insert(1, 10)))
 					} else {
