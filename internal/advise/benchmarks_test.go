@@ -30,12 +30,12 @@ func TestFiguresMatchTheBenchmarks(t *testing.T) {
 	}
 }
 
-// The manual has measured $18 for an upload every 1.25 s, and $4.80 without any.
+// TestCostOfTwoHosts measures $20.25 for an upload every second, and $4.80 without any.
 func TestRequestsOfASteadyPair(t *testing.T) {
 	all := sqliteSetups(Needs{SizeGB: 1})
 	s := all[slices.IndexFunc(all, func(s setup) bool { return s.name == "holdfast-auto" })]
 	got := Cost{Puts: s.requests.puts * secondsAMonth, Gets: s.requests.gets * secondsAMonth}.requestsAt(awsPut, awsGet)
-	if want := 4.8 + (18-4.8)*1250/float64(s.IntervalMs); math.Abs(got/want-1) > 0.05 {
+	if want := 4.8 + (20.25-4.8)*1000/float64(s.IntervalMs); math.Abs(got/want-1) > 0.05 {
 		t.Errorf("$%.2f a month at %d ms, want $%.2f", got, s.IntervalMs, want)
 	}
 }
