@@ -1,12 +1,12 @@
-# The Patroni setups need Patroni 4.
+# Quorum mode needs Patroni 4.
 study: failover-times
 about: downtime of holdfast and Patroni, for a stock driver behind a proxy and for a client that probes every server
 setups:
   - setup: holdfast-proxy
   - setup: holdfast
   - setup: patroni-quorum-haproxy
-  - setup: patroni-quorum
-  - setup: patroni-quorum-fast
+  - setup: patroni
+  - setup: patroni-fast
 experiments:
   - experiment: power-off
     <<: &load {seconds: 2, after: 3, writers: 4, rate: 300}
@@ -14,9 +14,9 @@ experiments:
     repeat: 10
   - experiment: power-off
     <<: *load
-    setups: [patroni-quorum-haproxy, patroni-quorum, patroni-quorum-fast]
+    setups: [patroni-quorum-haproxy, patroni, patroni-fast]
     repeat: 3
   - experiment: switchover
     <<: *load
-    setups: [holdfast, patroni-quorum]
+    setups: [holdfast, patroni]
     repeat: 3

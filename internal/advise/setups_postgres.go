@@ -73,7 +73,7 @@ func holdfastCluster(n Needs) setup {
 	s := setup{
 		name: "holdfast", title: "three holdfast nodes on local disks, with commits that wait for a standby", software: []string{"holdfast"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
-		hostLoss: benchmarked(0), siteLoss: benchmarked(235), downtime: benchmarked(797),
+		hostLoss: benchmarked(0), siteLoss: benchmarked(257), downtime: benchmarked(779),
 		burdens: []burden{young}, requests: requests, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
 		notes: []string{degrades, "holdfast has no production record yet. --without holdfast shows the alternative."},
 	}
@@ -89,11 +89,11 @@ func patroniCluster(n Needs) setup {
 	s := setup{
 		name: "patroni", title: "three Patroni nodes on local disks, with commits that wait for a standby", software: []string{"patroni", "pgbackrest"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
-		hostLoss: benchmarked(0), downtime: benchmarked(30.3 * second), burdens: []burden{moreParts}, lab: "patroni", labFailsOver: true,
+		hostLoss: benchmarked(0), downtime: benchmarked(30.6 * second), burdens: []burden{moreParts}, lab: "patroni", labFailsOver: true,
 		notes: []string{"With both standbys down, it keeps writing on one copy. Set synchronous_mode_strict to block commits instead."},
 	}
 	if n.downtimeUnder(slowestByDefault) {
-		s.FastTimers, s.lab, s.downtime = true, "patroni-fast", benchmarked(25*second)
+		s.FastTimers, s.lab, s.downtime = true, "patroni-fast", benchmarked(24.9*second)
 		s.downtime.Basis += ", with the shortest timers"
 		s.notes = append(s.notes, "Use the shortest timers (ttl 20, loop_wait 1, retry_timeout 3). They tolerate only 3 s without etcd.")
 	}

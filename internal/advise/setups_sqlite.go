@@ -3,7 +3,7 @@ package advise
 const lagAlarm = "Put an alarm on the replica's lag: Litestream reports nothing when the bucket is down."
 
 // sqliteFailoverMs is the longest time without writes after a power cut under `holdfast sqlite run`.
-const sqliteFailoverMs = 1.47 * second
+const sqliteFailoverMs = 1.44 * second
 
 func sqliteSetups(n Needs) []setup {
 	litestream := setup{
