@@ -79,7 +79,7 @@ func printRecheck(env command.Env, again []lab.Rechecked) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(env.Stdout, "%d cells rechecked\n", histories(again))
+	_, err := fmt.Fprintf(env.Stdout, "%s rechecked\n", result.NumCells(histories(again)))
 	return err
 }
 
@@ -206,7 +206,7 @@ func labList(dir string) LabLists {
 			l.Runs = append(l.Runs, listed{Name: dir, About: "unreadable: " + err.Error()})
 			continue
 		}
-		l.Runs = append(l.Runs, listed{Name: dir, About: fmt.Sprintf("%s, %s, %d cells, %s", run.Study, run.Started, result.Planned(run), state(run))})
+		l.Runs = append(l.Runs, listed{Name: dir, About: fmt.Sprintf("%s, %s, %s, %s", run.Study, run.Started, result.NumCells(result.Planned(run)), state(run))})
 	}
 	return l
 }

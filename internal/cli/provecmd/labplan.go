@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
+	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
@@ -82,7 +83,7 @@ func previewRun(ctx context.Context, r *lab.Runner) (RunPreview, error) {
 
 // text ends its first line with suffix.
 func (v RunPreview) text(suffix string) string {
-	lines := []string{fmt.Sprintf("study %s: %d cells, about %s; place %s%s", v.Study, v.Cells, time.Duration(v.Seconds)*time.Second, v.Place, suffix)}
+	lines := []string{fmt.Sprintf("study %s: %s, about %s; place %s%s", v.Study, result.NumCells(v.Cells), time.Duration(v.Seconds)*time.Second, v.Place, suffix)}
 	lines = append(lines, v.footprint...)
 	for _, s := range v.Skipped {
 		lines = append(lines, fmt.Sprintf("skipping %s: %s", strings.Join(s.Setups, ", "), s.Why))

@@ -148,8 +148,12 @@ func sumOf(run *result.Run) string {
 			}
 		}
 	}
-	parts := []string{fmt.Sprintf("Total of %d cells in %d runs: %s faults, %s acknowledged writes, %s lost, %s ghosts, %s phantoms, %s duplicates",
-		judged, run.Extended+1, result.Count(sum["faults"]), result.Count(sum["acked"]), result.Count(sum["lost"]), result.Count(sum["ghost"]),
+	runs := "1 run"
+	if run.Extended > 0 {
+		runs = fmt.Sprintf("%d runs", run.Extended+1)
+	}
+	parts := []string{fmt.Sprintf("Total of %s in %s: %s faults, %s acknowledged writes, %s lost, %s ghosts, %s phantoms, %s duplicates",
+		result.NumCells(judged), runs, result.Count(sum["faults"]), result.Count(sum["acked"]), result.Count(sum["lost"]), result.Count(sum["ghost"]),
 		result.Count(sum["phantom"]), result.Count(sum["duplicated"]))}
 	if storms > 0 {
 		parts = append(parts, fmt.Sprintf("longest downtime during faults %.1f s, no writes in %.0f%% of the seconds", under/1000, 100*silent/float64(storms)))
@@ -158,11 +162,11 @@ func sumOf(run *result.Run) string {
 		parts = append(parts, fmt.Sprintf("downtime after a cell's last fault %.1f s %s", slowest/1000, atLeast))
 	}
 	if stopped > 0 {
-		parts = append(parts, fmt.Sprintf("%d cells in which writes never resumed", stopped))
+		parts = append(parts, result.NumCells(stopped)+" in which writes never resumed")
 	}
 	if untimed > 0 {
-		parts = append(parts, fmt.Sprintf("%d cells not timed because the lab stalled", untimed))
+		parts = append(parts, result.NumCells(untimed)+" not timed because the lab stalled")
 	}
-	parts = append(parts, fmt.Sprintf("a node did not rejoin in %s cells", result.Count(sum["not_rejoined"])), fmt.Sprintf("%d cells without a verdict", len(run.Cells)-judged+len(run.Skipped)))
+	parts = append(parts, "a node did not rejoin in "+result.NumCells(int(sum["not_rejoined"])), result.NumCells(len(run.Cells)-judged+len(run.Skipped))+" without a verdict")
 	return strings.Join(parts, "; ") + "."
 }

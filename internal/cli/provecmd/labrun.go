@@ -233,7 +233,7 @@ func goOn(cmd *cobra.Command, env command.Env, run *result.Run, study *config.St
 		return err
 	}
 	runner.Resume = run
-	fmt.Fprintf(env.Stderr, "resuming study %s after %d cells\n", study.Name, result.Planned(run))
+	fmt.Fprintf(env.Stderr, "resuming study %s after %s\n", study.Name, result.NumCells(result.Planned(run)))
 	return runToEnd(cmd, env, runner, f, p)
 }
 

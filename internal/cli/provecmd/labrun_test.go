@@ -75,7 +75,7 @@ func TestSum(t *testing.T) {
 		faultCell(result.Held, map[string]float64{"faults": 9, "first_ack_ms": 900, "outage_ms": 900, "not_rejoined": 1}),
 	}}
 	got := sumOf(run)
-	for _, want := range []string{"Total of 2 cells in 2 runs: 18 faults, 200 acknowledged writes, 0 lost", "last fault 2.3 s at most", "did not rejoin in 1 cells", "0 cells without a verdict."} {
+	for _, want := range []string{"Total of 2 cells in 2 runs: 18 faults, 200 acknowledged writes, 0 lost", "last fault 2.3 s at most", "did not rejoin in 1 cell;", "0 cells without a verdict."} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
 		}
@@ -89,7 +89,7 @@ func TestSum(t *testing.T) {
 	stalled.Events = []result.Event{{Kind: result.EventFirstAck}}
 	run.Cells = []result.Cell{stalled, faultCell(result.Held, map[string]float64{"outage_ms": 65000, "outage_open": 1, "not_writable": 1}), faultCell(result.Unknown, nil)}
 	got = sumOf(run)
-	for _, want := range []string{"Total of 2 cells", "1 cells in which writes never resumed", "1 cells not timed", "1 cells without a verdict."} {
+	for _, want := range []string{"Total of 2 cells", "1 cell in which writes never resumed", "1 cell not timed", "1 cell without a verdict."} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
 		}

@@ -79,10 +79,7 @@ func newFaultGroup(g *result.Group, ids cellIDs, sentence string, brief bool) fa
 	f := faultGroup{
 		badge: groupBadge(g), ID: groupID(g), Title: base + ": " + one, Mark: mark(g.Simulated), Base: base, Fault: one,
 		Sentence: sentence, Scripted: g.WaitsForOperator(), Phases: phaseTable(events),
-		CellCount: fmt.Sprintf("%d cells", len(g.Cells)), Open: len(g.Cells) <= openUpTo && !brief,
-	}
-	if len(g.Cells) == 1 {
-		f.CellCount = "1 cell"
+		CellCount: result.NumCells(len(g.Cells)), Open: len(g.Cells) <= openUpTo && !brief,
 	}
 	if c := g.Conditions(); c != "" {
 		f.Title += ", " + c

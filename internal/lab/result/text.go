@@ -248,6 +248,9 @@ func percent(rate float64, round func(float64) float64, slack float64) string {
 	return strconv.FormatFloat(round(p*scale+slack)/scale, 'f', -1, 64) + " %"
 }
 
+// NumCells returns "1 cell", "2 cells" and so on.
+func NumCells(n int) string { return plural(n, "cell", "cells") }
+
 func plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
