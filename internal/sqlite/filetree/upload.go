@@ -246,8 +246,10 @@ func (t *Tracker) open(name string) (v *Version, f *os.File, err error) {
 			return nil, nil, err
 		}
 		var opened fs.FileInfo
+		var isUnclosed bool
 		t.update(func() {
-			stamp = t.stamp()
+			t.catchUp()
+			stamp, isUnclosed = t.stamp(), t.unclosed[name] || t.writing[name].isNew
 			opened, err = f.Stat()
 		})
 		if err != nil || !os.SameFile(info, opened) {
@@ -255,6 +257,7 @@ func (t *Tracker) open(name string) (v *Version, f *os.File, err error) {
 			return nil, nil, errChanged
 		}
 		v = describe(name, opened)
+		v.wasUnclosed = isUnclosed
 	}
 	v.Read = stamp
 	return v, f, nil
@@ -272,19 +275,27 @@ func isBelowDirectories(root, name string) bool {
 
 // isTorn reports whether a program may have overwritten a part of f since v described it.
 // It follows the read. So is a new file that is still being written. One that was closed and only grows is not.
-func (t *Tracker) isTorn(v *Version, f *os.File, extends bool) (torn bool) {
-	info, err := f.Stat()
+func (t *Tracker) isTorn(v *Version, f *os.File, extends bool) bool {
+	awaitWrite(f)
+	var open openFile
+	var isOpen, replaces bool
+	t.update(func() {
+		t.catchUp()
+		open, isOpen = t.writing[v.Name]
+		replaces = !extends && t.journal.current(v.Name).isRegular()
+	})
+	info, err := f.Stat() // after the events, so that it shows each write whose close they include
 	if err != nil || info.Size() < v.Size {
 		return true
 	}
-	t.update(func() {
-		t.catchUp()
-		open, isOpen := t.writing[v.Name]
-		isModified := isOpen || info.ModTime().UnixNano() != v.ModTime
-		isUnfinished := open.isNew || t.unclosed[v.Name] && (isModified || info.Size() > v.Size)
-		torn = isUnfinished || isModified && !extends && t.journal.current(v.Name).isRegular()
-	})
-	return torn
+	isModified := isOpen || info.Size() > v.Size || info.ModTime().UnixNano() != v.ModTime
+	return open.isNew || isModified && (v.wasUnclosed || replaces)
+}
+
+// awaitWrite returns when a write to f that is under way has ended. Until then, the file has a part of it and no event.
+// This seek takes the inode's lock, which a write holds. On XFS, the reads do that.
+func awaitWrite(f *os.File) {
+	_, _ = f.Seek(0, unix.SEEK_DATA) // it fails if the file has no data
 }
 
 // store uploads what the bucket lacks of a path, and adds its version to the journal.

@@ -54,6 +54,8 @@ type Version struct {
 	Edges   uint32      `json:"edges,omitempty"`
 	Parts   []Part      `json:"parts,omitempty"`
 	Target  []byte      `json:"target,omitempty"` // of a link
+
+	wasUnclosed bool // the primary had not seen the new file's first close when it took the size
 }
 
 // Part is a piece of a file, and the object in the bucket that holds it.
