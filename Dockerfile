@@ -2,7 +2,7 @@
 # Keep the Debian release for the life of a database: its C library defines the order of text indexes.
 ARG POSTGRES_IMAGE=docker.io/library/postgres:17-bookworm
 
-FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

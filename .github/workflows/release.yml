@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true} # the newest patch release
+        with: {go-version: "1.27", check-latest: true} # the newest patch release
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - name: Test as root, which installs packages and makes network namespaces
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true} # the newest patch release
+        with: {go-version: "1.27", check-latest: true} # the newest patch release
       - name: Check that the tag names this version
         run: test "$GITHUB_REF_NAME" = "v$(scripts/version)"
       - uses: azure/setup-helm@v4

@@ -21,7 +21,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true} # the newest patch release
+        with: {go-version: "1.27", check-latest: true} # the newest patch release
       - name: Test as root, which installs packages and makes network namespaces
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
