@@ -4,10 +4,10 @@ SHELL       := /bin/bash
 
 VERSION     := $(shell scripts/version)
 BIN         := bin/holdfast
-LINT_VERSION := v2.15.0
-NFPM_VERSION := v2.48.0
+LINT_VERSION := v2.16.0
+NFPM_VERSION := v2.49.1
 # internal/testutil/s3test names this version too.
-VERSITYGW_VERSION := v1.8.0
+VERSITYGW_VERSION := v1.12.0
 # The peer in the tests and the lab. internal/testutil/testenv and go.mod name this version too.
 LITESTREAM_VERSION := v0.5.18
 export CGO_ENABLED := 0

@@ -74,7 +74,7 @@ func startVersitygw(t testing.TB, host string, flags ...string) *Server {
 // Program returns the path of versitygw, for a test that runs it on another host.
 func Program(t testing.TB) string {
 	t.Helper()
-	return tool(t, "versitygw-v1.8.0")
+	return tool(t, "versitygw-v1.12.0")
 }
 
 // StartGarage starts Garage, or skips the test if it is not installed.

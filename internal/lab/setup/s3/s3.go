@@ -36,7 +36,7 @@ const (
 // Program is the S3 server.
 var Program = setup.Program{
 	Name: "versitygw", Portable: true,
-	Install: "it is the lab's S3 server: run `go install github.com/versity/versitygw/cmd/versitygw@v1.8.0`, or `make deps-test` in the checkout that holds this binary",
+	Install: "it is the lab's S3 server: run `go install github.com/versity/versitygw/cmd/versitygw@v1.12.0`, or `make deps-test` in the checkout that holds this binary",
 }
 
 // Server is versitygw with one bucket on its host's disk, or in memory if there is none.
