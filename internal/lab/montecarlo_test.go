@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"maps"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -54,9 +55,7 @@ func pairsStudy(rnd *rand.Rand, m machine, blocks int) *result.Run {
 	run := &result.Run{Schema: 1, Study: "aa", Seed: rnd.Uint64()}
 	add := func(block, clients int, ms float64, more map[string]any) {
 		p := map[string]any{"disk": "cloud-volume", "clients": clients}
-		for k, v := range more {
-			p[k] = v
-		}
+		maps.Copy(p, more)
 		run.Cells = append(run.Cells, result.Cell{
 			Setup: "pg-single", Experiment: pairedExperiment, Params: p, Repetition: block + 1, Verdict: result.Held,
 			Metrics: map[string]float64{"latency_mean_ms": ms, "tps": 1000 * float64(clients) / ms},

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"maps"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -40,9 +41,7 @@ func TestPublishedPostgresDecides(t *testing.T) {
 			ms := map[string]float64{"local-nvme": 2.23, "cloud-volume": 3.66}[c.setup.Disk] * math.Exp(0.2*rng.NormFloat64())
 			cell := result.Cell{Setup: c.setup.Setup, Experiment: pairedExperiment, Repetition: c.repetition, Verdict: result.Held,
 				Params: map[string]any{"disk": c.setup.Disk}, Metrics: map[string]float64{"latency_mean_ms": ms}}
-			for name, value := range c.params {
-				cell.Params[name] = value
-			}
+			maps.Copy(cell.Params, c.params)
 			run.Cells = append(run.Cells, cell)
 		}
 		compare(run, result.Groups(run), "latency_mean_ms")

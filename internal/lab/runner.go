@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -249,9 +250,7 @@ func (r *Runner) complete(cell *result.Cell, c planned, at time.Time) {
 		params["crash"] = c.setup.Crash
 	}
 	for _, more := range []map[string]any{c.params, cell.Params} {
-		for k, v := range more {
-			params[k] = v
-		}
+		maps.Copy(params, more)
 	}
 	cell.Params = params
 	if d := r.all[c.setup]; d != nil && cell.Versions == nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"strings"
 	"testing"
@@ -18,9 +19,7 @@ import (
 func faultCell(verdict string, metrics map[string]float64) result.Cell {
 	c := result.Cell{Setup: "pg-any1", Experiment: "power-off", Fault: "host-power", Repetition: 1, Params: map[string]any{"disk": "d"}, Verdict: verdict,
 		Promise: &result.Promise{Lose: result.LoseNothing}, Metrics: map[string]float64{"acked": 100, "lost": 0}}
-	for k, v := range metrics {
-		c.Metrics[k] = v
-	}
+	maps.Copy(c.Metrics, metrics)
 	return c
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -265,8 +266,8 @@ func (c *Collector) wait(ctx context.Context, what string, takesDriver bool, ok 
 
 // lastNote is the latest that a driver complained of; c.mu is held.
 func (c *Collector) lastNote() string {
-	for i := len(c.drivers) - 1; i >= 0; i-- {
-		if d := c.drivers[i]; d.Note != "" {
+	for _, d := range slices.Backward(c.drivers) {
+		if d.Note != "" {
 			return fmt.Sprintf(" (driver %s last reported: %s)", d.Name, d.Note)
 		}
 	}

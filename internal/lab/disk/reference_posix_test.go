@@ -1,6 +1,9 @@
 package disk
 
-import "maps"
+import (
+	"maps"
+	"slices"
+)
 
 // refRec is a metadata operation that is not durable yet, with what the rules of
 // Posix need to know of it.
@@ -43,22 +46,15 @@ func (r *refRec) concerns(ino uint64) bool {
 }
 
 func (r *refRec) touches(ino uint64) bool {
-	for _, u := range r.uses {
-		if u == ino {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(r.uses, ino)
 }
 
 // after says whether b cannot be durable without the earlier a. reach are
 // directories to which a path must lead for b's sake.
 func after(b, a *refRec, reach map[uint64]bool) bool {
 	for _, x := range b.entries {
-		for _, y := range a.entries {
-			if x == y {
-				return true
-			}
+		if slices.Contains(a.entries, x) {
+			return true
 		}
 	}
 	if a.made != 0 && (b.inode == a.made || b.touches(a.made) || b.in(a.made)) {

@@ -235,8 +235,7 @@ func TestEveryFlip(t *testing.T) {
 			b[n] ^= 1 << bit
 			got, err := read(b)
 			b[n] ^= 1 << bit
-			var fe *FormatError
-			if !errors.As(err, &fe) {
+			if _, ok := errors.AsType[*FormatError](err); !ok {
 				t.Fatalf("bit %d of byte %d flipped: %v", bit, n, err)
 			}
 			if n >= headerSize && !errors.Is(err, ErrCorrupt) {

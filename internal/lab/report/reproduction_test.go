@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"regexp"
 	"strconv"
@@ -23,9 +24,7 @@ func newStudyRun(study string) studyRun {
 func (r studyRun) add(setup, experiment string, params map[string]any, repeat int, metrics map[string]float64) {
 	for n := 1; n <= repeat; n++ {
 		c := result.Cell{Setup: setup, Experiment: experiment, Repetition: n, Simulated: true, Verdict: result.Held, Params: params, Metrics: map[string]float64{}}
-		for name, v := range metrics {
-			c.Metrics[name] = v
-		}
+		maps.Copy(c.Metrics, metrics)
 		if experiment == "commit" {
 			c.Metrics["latency_mean_ms"] *= 1 + float64((n+len(setup))%3-1)/50
 		} else {

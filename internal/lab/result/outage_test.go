@@ -2,6 +2,7 @@ package result_test
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -54,9 +55,7 @@ func TestOutage(t *testing.T) {
 func TestSentencesOfOutages(t *testing.T) {
 	outage := func(ms float64, more metrics) result.Cell {
 		m := metrics{"acked": 100, "lost": 0, "first_ack_ms": 6, "outage_ms": ms}
-		for k, v := range more {
-			m[k] = v
-		}
+		maps.Copy(m, more)
 		return cut("holdfast", 1, result.Held, m)
 	}
 	stalled := cut("holdfast", 1, result.Held, metrics{"acked": 100, "lost": 0, "lab_stalled_ms": 2500})

@@ -120,7 +120,7 @@ func (a *assessor) window() {
 		a.d.Missing = append(a.d.Missing, "transaction rate: Postgres delays counting transactions that touch no table")
 		return
 	}
-	a.d.Rates.TPS = ptr(round(a.tps, 3))
+	a.d.Rates.TPS = new(round(a.tps, 3))
 }
 
 // tally counts sessions.
@@ -232,21 +232,21 @@ func (a *assessor) count(i int, g Group) {
 func (a *assessor) rates() {
 	r := &a.d.Rates
 	if len(a.e.Samples) > 0 && a.hiddenWork == 0 {
-		r.Sessions, r.Active = ptr(round(a.sessions.mean(), 2)), ptr(round(a.active.mean()+a.long.mean(), 3))
-		r.IdleInTransaction, r.Working = ptr(round(a.open.mean(), 3)), ptr(round(a.working.mean()+a.inTx.mean()+a.long.mean(), 2))
+		r.Sessions, r.Active = new(round(a.sessions.mean(), 2)), new(round(a.active.mean()+a.long.mean(), 3))
+		r.IdleInTransaction, r.Working = new(round(a.open.mean(), 3)), new(round(a.working.mean()+a.inTx.mean()+a.long.mean(), 2))
 	}
 	r.RoundTripMs = roundPtr(a.e.PingMs, 4)
 	if a.span > 0 {
 		first, last := a.e.Ticks[0], a.e.Ticks[len(a.e.Ticks)-1]
 		reads, hits := last.Reads-first.Reads, last.Hits-first.Hits
 		if reads >= 0 && reads+hits > 0 {
-			r.HitRatio = ptr(round(hits/(reads+hits), 4))
+			r.HitRatio = new(round(hits/(reads+hits), 4))
 		}
 		if reads >= 0 {
-			r.ReadsPerS = ptr(round(reads/a.span, 2))
+			r.ReadsPerS = new(round(reads/a.span, 2))
 		}
 		if first.LSN != nil && last.LSN != nil && *last.LSN >= *first.LSN {
-			r.WALBytesPerS = ptr(round((*last.LSN-*first.LSN)/a.span, 0))
+			r.WALBytesPerS = new(round((*last.LSN-*first.LSN)/a.span, 0))
 		}
 	}
 	a.perTransaction()
@@ -260,17 +260,17 @@ func (a *assessor) perTransaction() {
 		return
 	}
 	if r.ReadsPerS != nil {
-		r.ReadsPerTx = ptr(round(*r.ReadsPerS/a.tps, 3))
+		r.ReadsPerTx = new(round(*r.ReadsPerS/a.tps, 3))
 	}
 	if r.WALBytesPerS != nil {
-		r.WALBytesPerTx = ptr(round(*r.WALBytesPerS/a.tps, 0))
+		r.WALBytesPerTx = new(round(*r.WALBytesPerS/a.tps, 0))
 	}
 	span := a.fullSpan()
 	if v, ok := a.e.delta("pg_stat_wal", nil, "wal_fpi"); ok && span > 0 {
-		r.FullPageImagesPerTx = ptr(round(v/span/a.tps, 4))
+		r.FullPageImagesPerTx = new(round(v/span/a.tps, 4))
 	}
 	if v, ok := a.statementCalls(); ok && span > 0 {
-		r.StatementsPerTx = ptr(round(v/span/a.tps, 2))
+		r.StatementsPerTx = new(round(v/span/a.tps, 2))
 	}
 }
 
@@ -298,23 +298,23 @@ func (a *assessor) perSecond() {
 	r, span := &a.d.Rates, a.fullSpan()
 	if timed, ok := a.e.checkpoints(false); ok {
 		if forced, ok := a.e.checkpoints(true); ok {
-			r.Checkpoints, r.CheckpointsForced = ptr(timed+forced), ptr(forced)
+			r.Checkpoints, r.CheckpointsForced = new(timed+forced), new(forced)
 		}
 	}
 	if span <= 0 {
 		return
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "temp_bytes"); ok {
-		r.TempBytesPerS = ptr(round(v/span, 0))
+		r.TempBytesPerS = new(round(v/span, 0))
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "deadlocks"); ok {
-		r.Deadlocks = ptr(v)
+		r.Deadlocks = new(v)
 	}
 	if v, ok := a.logins(); ok {
-		r.LoginsPerS = ptr(round(v/span, 3))
+		r.LoginsPerS = new(round(v/span, 3))
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "xact_rollback"); ok {
-		r.CommitsRefused = ptr(round(max(v-float64(a.e.OwnRollbacks), 0)/span, 3))
+		r.CommitsRefused = new(round(max(v-float64(a.e.OwnRollbacks), 0)/span, 3))
 	}
 }
 
@@ -356,17 +356,17 @@ func (a *assessor) breakdown() {
 		}
 		p := Part{Name: name, Sessions: round(mean, 4), Samples: l.n, Share: round(mean/whole, 4)}
 		if a.busy() {
-			p.Ms = ptr(round(1000*mean/a.tps, 4))
+			p.Ms = new(round(1000*mean/a.tps, 4))
 			if lo, hi, ok := a.interval(l); ok {
 				extra := mean - l.mean()
-				p.Lo, p.Hi = ptr(round(1000*max(lo+extra, 0)/a.tps, 4)), ptr(round(1000*(hi+extra)/a.tps, 4))
+				p.Lo, p.Hi = new(round(1000*max(lo+extra, 0)/a.tps, 4)), new(round(1000*(hi+extra)/a.tps, 4))
 			}
 		}
 		a.d.Breakdown = append(a.d.Breakdown, p)
 	}
 	if a.busy() {
-		a.d.Ms = ptr(round(1000*whole/a.tps, 4))
-		a.d.ServerMs = ptr(round(1000*(a.active.mean()-a.seen[Client].mean())/a.tps, 4))
+		a.d.Ms = new(round(1000*whole/a.tps, 4))
+		a.d.ServerMs = new(round(1000*(a.active.mean()-a.seen[Client].mean())/a.tps, 4))
 	}
 }
 
@@ -430,7 +430,7 @@ func (a *assessor) waits() {
 		w := Wait{Event: eventName(k[0], k[1]), Part: partOf(k[0], k[1]),
 			Sessions: round(float64(n)/float64(len(a.e.Samples)), 4), Share: round(float64(n)/float64(a.active.n), 4)}
 		if a.busy() {
-			w.Ms = ptr(round(1000*w.Sessions/a.tps, 4))
+			w.Ms = new(round(1000*w.Sessions/a.tps, 4))
 		}
 		a.d.Waits = append(a.d.Waits, w)
 	}
@@ -475,15 +475,13 @@ func (a *assessor) part(name string) *Part {
 	return nil
 }
 
-func ptr(v float64) *float64 { return &v }
-
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 func roundPtr(p *float64, digits int) *float64 {
 	if p == nil {
 		return nil
 	}
-	return ptr(round(*p, digits))
+	return new(round(*p, digits))
 }
 
 func sign(v float64) float64 {

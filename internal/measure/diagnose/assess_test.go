@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"encoding/json"
+	"maps"
 	"math"
 	"strings"
 	"testing"
@@ -24,13 +25,13 @@ func client(n int, state, typ, event string) Group {
 // newScene is 20 s at ten samples a second; groups of each sample come from see.
 func newScene(tps, reads float64, see func(i int) []Group) *scene {
 	s := &scene{tps: tps, reads: reads}
-	s.e = Evidence{Asked: 50 * time.Millisecond, PingMs: ptr(0.05), Server: Server{Role: "primary", Major: 15, User: "mona", Database: "app"}}
+	s.e = Evidence{Asked: 50 * time.Millisecond, PingMs: new(0.05), Server: Server{Role: "primary", Major: 15, User: "mona", Database: "app"}}
 	for i := range 200 {
 		s.e.Samples = append(s.e.Samples, Sample{At: time.Duration(i) * 100 * time.Millisecond, Took: time.Millisecond, Groups: see(i)})
 	}
 	for i := range 21 {
 		t := float64(i)
-		s.e.Ticks = append(s.e.Ticks, Tick{At: time.Duration(i) * time.Second, OwnXacts: 11 * i, Xacts: 1000 + t*(tps+11), Reads: t * reads, Hits: t * 9 * reads, LSN: ptr(t * tps * 300)})
+		s.e.Ticks = append(s.e.Ticks, Tick{At: time.Duration(i) * time.Second, OwnXacts: 11 * i, Xacts: 1000 + t*(tps+11), Reads: t * reads, Hits: t * 9 * reads, LSN: new(t * tps * 300)})
 	}
 	s.e.Begin = &Snapshot{Views: map[string][]Row{}}
 	s.e.End = &Snapshot{At: 20 * time.Second, Views: map[string][]Row{"slots": {}}}
@@ -248,9 +249,7 @@ func TestFailoverSlots(t *testing.T) {
 		s.e.Server.Role = role
 		for snap, held := range map[*Snapshot]float64{s.e.Begin: 4 << 30, s.e.End: 4<<30 + grown} {
 			r := Row{"slot_name": "x", "active": false, "retained": held, "behind": held, "slot_type": "logical", "xmin_age": 1e8}
-			for k, v := range row {
-				r[k] = v
-			}
+			maps.Copy(r, row)
 			s.at(snap, "slots", r)
 			s.at(snap, "tables", Row{"table": "a", "dead": 9000.0, "live": 1000.0})
 		}
@@ -434,7 +433,7 @@ func TestTraps(t *testing.T) {
 	}
 	s.at(s.e.Begin, "role_settings", Row{"role": "batch", "database": "", "config": "work_mem=1GB synchronous_commit=off"})
 	s.at(s.e.Begin, "role_settings", Row{"role": "", "database": "app", "config": "synchronous_commit=local"})
-	s.e.ClockNs = ptr(900)
+	s.e.ClockNs = new(900.0)
 	got := map[string]string{}
 	for _, tr := range Assess(s.e).Traps {
 		got[tr.Name] += tr.Level + ": " + tr.Text + "\n"

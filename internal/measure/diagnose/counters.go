@@ -40,7 +40,7 @@ func (a *assessor) crossCheck() {
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "active_time"); ok && !a.uncounted {
 		own := ms(a.e.OwnQuery) // our own session is active while it asks
-		a.d.CounterMs = ptr(round(perTx(max(v-own, 0)), 4))
+		a.d.CounterMs = new(round(perTx(max(v-own, 0)), 4))
 	}
 }
 
@@ -140,11 +140,11 @@ func (a *assessor) host() {
 		if b == nil || e == nil || *e < *b {
 			return nil
 		}
-		return ptr(*e - *b)
+		return new(*e - *b)
 	}
 	percent := func(b, e *float64, of float64) *float64 {
 		if v := grew(b, e); v != nil && of > 0 {
-			return ptr(round(100**v/of, 1))
+			return new(round(100**v/of, 1))
 		}
 		return nil
 	}
@@ -155,17 +155,17 @@ func (a *assessor) host() {
 	out.PSICPU, out.PSIIO, out.PSIMemory = percent(h.Begin.PSICPU, h.End.PSICPU, dt), percent(h.Begin.PSIIO, h.End.PSIIO, dt), percent(h.Begin.PSIMemory, h.End.PSIMemory, dt)
 	out.Throttled = percent(h.Begin.Throttled, h.End.Throttled, dt)
 	if all, own := grew(h.Begin.Kernel, h.End.Kernel), grew(h.Begin.ServerKernel, h.End.ServerKernel); all != nil && own != nil {
-		out.OtherKernel = ptr(round(max(*all-*own, 0), 2))
+		out.OtherKernel = new(round(max(*all-*own, 0), 2))
 	}
 	if queued, known := a.wakeupMs(); known {
 		// Steal includes the time that a hypervisor takes to wake an idle CPU. A sleep is two switches.
 		if switches := deref(grew(h.Begin.Switches, h.End.Switches)); switches > 0 {
 			queued += 1000 * deref(grew(h.Begin.Steal, h.End.Steal)) / (switches / 2)
 		}
-		out.WakeupMs = ptr(round(queued, 4))
+		out.WakeupMs = new(round(queued, 4))
 	}
 	if a.busy() && out.ServerCPU != nil && *out.ServerCPU > 0 {
-		out.ServerCPUMs = ptr(round(1000**out.ServerCPU/dt/a.tps, 4))
+		out.ServerCPUMs = new(round(1000**out.ServerCPU/dt/a.tps, 4))
 	}
 }
 
@@ -182,12 +182,12 @@ func device(f DeviceFacts, b, e *DeviceCounters) *Device {
 		if n < 1 || spent < 0 {
 			return nil
 		}
-		return ptr(round(spent/n, 3))
+		return new(round(spent/n, 3))
 	}
 	d.ReadMs, d.WriteMs, d.FlushMs = mean(e.Reads-b.Reads, e.ReadMs-b.ReadMs), mean(e.Writes-b.Writes, e.WriteMs-b.WriteMs), mean(e.Flushes-b.Flushes, e.FlushMs-b.FlushMs)
-	d.Util, d.Queue = ptr(round(min(1, (e.BusyMs-b.BusyMs)/1000/dt), 3)), ptr(round((e.QueueMs-b.QueueMs)/1000/dt, 2))
-	d.IOPS = ptr(round((e.Reads+e.Writes+e.Flushes-b.Reads-b.Writes-b.Flushes)/dt, 1))
-	d.MBps = ptr(round((e.Bytes-b.Bytes)/1e6/dt, 2))
+	d.Util, d.Queue = new(round(min(1, (e.BusyMs-b.BusyMs)/1000/dt), 3)), new(round((e.QueueMs-b.QueueMs)/1000/dt, 2))
+	d.IOPS = new(round((e.Reads+e.Writes+e.Flushes-b.Reads-b.Writes-b.Flushes)/dt, 1))
+	d.MBps = new(round((e.Bytes-b.Bytes)/1e6/dt, 2))
 	return d
 }
 

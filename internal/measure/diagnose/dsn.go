@@ -175,7 +175,7 @@ func redact(text, dsn string) string {
 	text = passwordKey.ReplaceAllString(text, "$1=…")
 	// A URL that does not parse is quoted in pieces: leave out what was quoted.
 	if _, after, ok := strings.Cut(dsn, "://"); ok {
-		if userinfo, _, ok := cutLast(after, "@"); ok {
+		if userinfo, _, ok := strings.CutLast(after, "@"); ok {
 			for _, piece := range strings.FieldsFunc(userinfo, func(r rune) bool { return r == ':' || r == '@' || r == '/' }) {
 				if len(piece) >= 3 {
 					text = strings.ReplaceAll(text, piece, "…")
@@ -184,14 +184,6 @@ func redact(text, dsn string) string {
 		}
 	}
 	return text
-}
-
-func cutLast(s, sep string) (before, after string, ok bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }
 
 // address is where a config leads, without a password.

@@ -256,7 +256,7 @@ func (m *machine) hostCounters(at time.Duration) HostCounters {
 	}
 	for name, to := range map[string]**float64{"cpu": &c.PSICPU, "io": &c.PSIIO, "memory": &c.PSIMemory} {
 		if psi, err := m.fs.PSIStatsForResource(name); err == nil && psi.Some != nil {
-			*to = ptr(float64(psi.Some.Total) / 1e6)
+			*to = new(float64(psi.Some.Total) / 1e6)
 		}
 	}
 	if data, err := os.ReadFile(m.cpuStat); m.cpuStat != "" && err == nil {
@@ -270,7 +270,7 @@ func (c *HostCounters) setCPU(stat procfs.Stat) {
 	kernel := cpu.System + cpu.IRQ + cpu.SoftIRQ
 	busy := cpu.User + cpu.Nice + kernel
 	c.Busy, c.Kernel, c.IOWait, c.Steal = &busy, &kernel, &cpu.Iowait, &cpu.Steal
-	c.All, c.Switches = ptr(busy+cpu.Idle+cpu.Iowait+cpu.Steal), ptr(float64(stat.ContextSwitches))
+	c.All, c.Switches = new(busy+cpu.Idle+cpu.Iowait+cpu.Steal), new(float64(stat.ContextSwitches))
 }
 
 // parseThrottled is the time that a group's processes were held back, in
@@ -310,7 +310,7 @@ func (m *machine) serverCPU(queues map[int]RunQueue) (seconds, inKernel *float64
 			queues[p.PID] = RunQueue{WaitNs: int64(q.WaitingNanoseconds), Runs: int64(q.RunTimeslices)}
 		}
 	}
-	return ptr((user + kernel) / userHz), ptr(kernel / userHz)
+	return new((user + kernel) / userHz), new(kernel / userHz)
 }
 
 // evidence is what does not change while sampling.

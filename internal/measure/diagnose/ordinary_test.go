@@ -161,8 +161,8 @@ func TestCPUPressure(t *testing.T) {
 	} {
 		s := newScene(350, 350, always(client(1, "active", "IO", c.event))).counter("pg_stat_wal", "wal_sync", 7000).onHost(2)
 		h := s.e.Host
-		h.Begin = HostCounters{Busy: ptr(0), All: ptr(0), PSICPU: ptr(0)}
-		h.End.Busy, h.End.All, h.End.PSICPU = ptr(40), ptr(40), ptr(19.2)
+		h.Begin = HostCounters{Busy: new(0.0), All: new(0.0), PSICPU: new(0.0)}
+		h.End.Busy, h.End.All, h.End.PSICPU = new(40.0), new(40.0), new(19.2)
 		h.Begin.RunQueue, h.End.RunQueue = map[int]RunQueue{}, map[int]RunQueue{1: {WaitNs: int64(c.wakeupMs * 1e9), Runs: 1000}}
 		if c.deviceMs > 0 {
 			h.Data.Path, h.Begin.Data = "/d", &DeviceCounters{}

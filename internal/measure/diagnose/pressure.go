@@ -76,7 +76,7 @@ func (a *assessor) deviceFlushMs() *float64 {
 	if h == nil || h.WAL == nil || h.WAL.WriteMs == nil && h.WAL.FlushMs == nil {
 		return nil
 	}
-	return ptr(max(deref(h.WAL.FlushMs), deref(h.WAL.WriteMs)))
+	return new(max(deref(h.WAL.FlushMs), deref(h.WAL.WriteMs)))
 }
 
 func (a *assessor) flushSlow() string {
@@ -89,7 +89,7 @@ func (a *assessor) readsSlow() string {
 	case a.e.Begin != nil && len(a.e.Begin.Views["tablespaces"]) > 0:
 		device = nil // the reads may be on other devices
 	case known && device == nil:
-		device = ptr(0) // every read hit the page cache
+		device = new(0.0) // every read hit the page cache
 	}
 	return a.discountCPU(a.readsLookSlow(), deref(a.d.Storage.ReadMs), device, slowReadMs)
 }

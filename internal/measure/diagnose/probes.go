@@ -195,11 +195,10 @@ func (s *session) readProbes(ctx context.Context, c catalog, at time.Duration, w
 }
 
 func (s *session) refusal(what string, err error) string {
-	var pe *pgconn.PgError
 	if tookTooLong(err) {
 		return fmt.Sprintf("%s: query timed out after %v", what, s.patience())
 	}
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return fmt.Sprintf("%s: %s", what, redact(pe.Message, ""))
 	}
 	return what + ": " + err.Error()

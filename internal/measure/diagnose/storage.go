@@ -58,9 +58,9 @@ func (a *assessor) flush() {
 	if !counted || span <= 0 || count < 10 {
 		return
 	}
-	s.FlushesPerS = ptr(round(count/span, 2))
+	s.FlushesPerS = new(round(count/span, 2))
 	if timed {
-		s.FlushMs, s.FlushSource = ptr(round(timeMs/count, 4)), fromCounters
+		s.FlushMs, s.FlushSource = new(round(timeMs/count, 4)), fromCounters
 		return
 	}
 	event := "io:walsync"
@@ -68,7 +68,7 @@ func (a *assessor) flush() {
 		event = "io:walwrite"
 	}
 	if a.all[event] >= 10 && a.hiddenWork == 0 { // the count includes the hidden sessions' flushes
-		s.FlushMs, s.FlushSource = ptr(round(1000*a.underWay(event)/(count/span), 4)), fromLittle
+		s.FlushMs, s.FlushSource = new(round(1000*a.underWay(event)/(count/span), 4)), fromLittle
 	}
 }
 
@@ -102,9 +102,9 @@ func (a *assessor) reads() {
 	n, spent := last.Reads-first.Reads, last.ReadMs-first.ReadMs
 	switch {
 	case a.e.setting("track_io_timing") == "on" && spent > 0:
-		s.ReadMs, s.ReadSource = ptr(round(spent/n, 4)), fromCounters
+		s.ReadMs, s.ReadSource = new(round(spent/n, 4)), fromCounters
 	case a.readsSeen() >= 10 && a.hiddenWork == 0:
-		s.ReadMs, s.ReadSource = ptr(round(1000*a.readsUnderWay()/(n/a.span), 4)), fromLittle
+		s.ReadMs, s.ReadSource = new(round(1000*a.readsUnderWay()/(n/a.span), 4)), fromLittle
 	default:
 		return
 	}
@@ -116,7 +116,7 @@ func (a *assessor) reads() {
 		}
 	}
 	if len(each) >= 10 {
-		s.ReadP95Ms = ptr(round(stats.Quantile(each, 0.95), 3))
+		s.ReadP95Ms = new(round(stats.Quantile(each, 0.95), 3))
 	}
 }
 
@@ -130,7 +130,7 @@ func (a *assessor) uncachedShare() *float64 {
 	if b == nil || e == nil || e.At <= b.At || e.Reads < b.Reads {
 		return nil
 	}
-	return ptr(round(min((e.Reads-b.Reads)/(e.At-b.At).Seconds() / *a.d.Rates.ReadsPerS, 1), 4))
+	return new(round(min((e.Reads-b.Reads)/(e.At-b.At).Seconds() / *a.d.Rates.ReadsPerS, 1), 4))
 }
 
 // second is what happened between two ticks.
@@ -205,7 +205,7 @@ func (a *assessor) limit() {
 	}
 	spread := stats.Quantile(waiting, 0.9) / max(stats.Quantile(waiting, 0.1), 0.1)
 	if slope, ok := elasticity(waiting, rate); ok && spread >= 1.6 {
-		s.Elasticity = ptr(round(slope, 2))
+		s.Elasticity = new(round(slope, 2))
 		switch {
 		case slope < 0.4:
 			s.Limit = "rate"
@@ -280,20 +280,20 @@ func (a *assessor) regime() {
 		return // less was asked for
 	}
 	s := &a.d.Storage
-	s.RegimeAtS = ptr(round(secs[c.At].from, 1))
+	s.RegimeAtS = new(round(secs[c.At].from, 1))
 	s.RegimeText = fmt.Sprintf("at %.0f s reads fell from %.0f/s to %.0f/s under the same demand, which suggests exhausted burst credits or throttling", *s.RegimeAtS, c.Before, c.After)
 }
 
 // series is the course by seconds.
 func (a *assessor) series() {
 	for _, s := range a.seconds() {
-		out := Second{T: round(s.from, 2), TPS: ptr(round(s.tps, 1)), Active: ptr(round(s.active, 2)), Reads: ptr(round(s.reads, 1)), Checkpoint: s.checkpoint > 0.5}
+		out := Second{T: round(s.from, 2), TPS: new(round(s.tps, 1)), Active: new(round(s.active, 2)), Reads: new(round(s.reads, 1)), Checkpoint: s.checkpoint > 0.5}
 		switch {
 		case s.reads < 1:
 		case s.readMs > 0:
-			out.ReadMs = ptr(round(s.readMs, 3))
+			out.ReadMs = new(round(s.readMs, 3))
 		case s.waiting > 0:
-			out.ReadMs = ptr(round(1000*s.waiting/s.reads, 3))
+			out.ReadMs = new(round(1000*s.waiting/s.reads, 3))
 		}
 		if a.uncounted {
 			out.TPS = nil

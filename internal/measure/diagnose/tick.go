@@ -137,7 +137,7 @@ func (c *collector) addTick(ctx context.Context, r Row, begin time.Duration, own
 			return err
 		}
 		if len(rows) > 0 {
-			t.LSN = ptr(mustNum(rows[0], "lsn"))
+			t.LSN = new(mustNum(rows[0], "lsn"))
 		}
 	}
 	c.ev.Ticks = append(c.ev.Ticks, t)

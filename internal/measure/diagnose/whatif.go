@@ -33,10 +33,10 @@ func Predict(d Diagnosis, disk Disk) (p Prediction, ok bool) {
 	}
 	p = Prediction{Disk: disk.Name, FromMs: *d.Ms, FromFlushMs: d.Storage.FlushMs, FromReadMs: d.Storage.ReadMs}
 	if m.flush.gains(0) {
-		p.FlushMs = ptr(disk.FlushMs)
+		p.FlushMs = new(disk.FlushMs)
 	}
 	if m.read.gains(0) {
-		p.ReadMs = ptr(disk.ReadMs)
+		p.ReadMs = new(disk.ReadMs)
 	}
 	low := m.best()
 	high, saturated := m.worst()
@@ -51,7 +51,7 @@ func Predict(d Diagnosis, disk Disk) (p Prediction, ok bool) {
 		p.BoundBy = "cpu"
 	}
 	if d.Storage.Limit == "rate" && d.Rates.ReadsPerS != nil {
-		p.MoreIOPS = ptr(math.Ceil(*d.Rates.ReadsPerS * (p.Times - 1)))
+		p.MoreIOPS = new(math.Ceil(*d.Rates.ReadsPerS * (p.Times - 1)))
 	}
 	p.Sentence, p.Basis = p.sentence(d.Host != nil), p.basis(d.Host != nil)
 	return p, true
@@ -166,7 +166,7 @@ func newModel(d Diagnosis, disk Disk) model {
 	if m.now[PageReads] > 0 {
 		m.read = call{deref(d.Storage.ReadMs), disk.ReadMs}
 		// Without device counters, the mean may be cache hits and a few reads of queueMs.
-		m.uncached = deref(cmp.Or(d.Storage.UncachedShare, ptr(min(m.read.now/queueMs, 1))))
+		m.uncached = deref(cmp.Or(d.Storage.UncachedShare, new(min(m.read.now/queueMs, 1))))
 	}
 	h := d.Host
 	if h == nil {

@@ -28,7 +28,7 @@ func TestPredict(t *testing.T) {
 	if ok { // the flush is not timed here, since the leader was never seen in it
 		t.Errorf("%+v", p)
 	}
-	many.Storage.FlushMs = ptr(3)
+	many.Storage.FlushMs = new(3.0)
 	p, ok = Predict(many, Disk{Name: "x", FlushMs: 0.01})
 	if !ok || p.BoundBy != "cpu" || p.Ms < 18 || p.Ms > 34 {
 		t.Errorf("%v %+v", ok, p)
@@ -62,9 +62,9 @@ func TestResidence(t *testing.T) {
 // diagnosed is a remote diagnosis of sessions that never pause, with a flush of 3 ms and a read of 1 ms.
 func diagnosed(sessions float64, ms parts) Diagnosis {
 	total := ms.sum(PartNames()...)
-	d := Diagnosis{Seconds: 10, Ms: &total, Rates: Rates{TPS: ptr(1000 * sessions / total)}, Storage: Storage{FlushMs: ptr(3), ReadMs: ptr(1)}}
+	d := Diagnosis{Seconds: 10, Ms: &total, Rates: Rates{TPS: new(1000 * sessions / total)}, Storage: Storage{FlushMs: new(3.0), ReadMs: new(1.0)}}
 	for _, name := range PartNames() {
-		d.Breakdown = append(d.Breakdown, Part{Name: name, Ms: ptr(ms[name])})
+		d.Breakdown = append(d.Breakdown, Part{Name: name, Ms: new(ms[name])})
 	}
 	return d
 }
@@ -83,31 +83,31 @@ func TestPredictRange(t *testing.T) {
 	}{
 		{name: "one session waits for one flush", sessions: 1, ms: commit, low: 0.5, high: 0.5},
 		{name: "wake-ups stay", sessions: 1, ms: commit, low: 0.6, high: 0.9,
-			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, WakeupMs: ptr(0.1)} }},
+			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, WakeupMs: new(0.1)} }},
 		{name: "commits may start to queue", sessions: 8, ms: parts{CommitFlush: 3, Client: 1}, low: 1.3, high: 1.6},
 		{name: "commits may stop queueing", sessions: 8, ms: parts{CommitFlush: 6, Client: 1}, low: 1.3, high: 1.6},
 		{name: "commits stay in step", sessions: 8, ms: group, low: 0.6, high: 0.7},
 		{name: "few transactions write", sessions: 8, ms: parts{CommitFlush: 0.3, CPU: 1}, low: 1.03, high: 1.06},
 		{name: "reads may be cached", sessions: 1, ms: read, low: 0.45, high: 1.2},
 		{name: "the device counts its reads", sessions: 1, ms: read, low: 1, high: 1.2,
-			change: func(d *Diagnosis) { d.Storage.UncachedShare = ptr(0.8) }},
+			change: func(d *Diagnosis) { d.Storage.UncachedShare = new(0.8) }},
 		{name: "data writes may stay", sessions: 1, ms: parts{CommitFlush: 3, DataWrites: 1}, low: 0.4, high: 1.3},
 		{name: "replication stays", sessions: 1, ms: parts{CommitFlush: 3, Replication: 2}, low: 2.3, high: 2.3},
 		{name: "lock waits follow the holder", sessions: 1, ms: parts{CommitFlush: 3, RowLocks: 30}, low: 3.3, high: 3.3},
 		{name: "sampling error stays", sessions: 1, ms: commit, low: 0.4, high: 0.7, change: func(d *Diagnosis) {
 			cpu := (&assessor{d: *d}).part(CPU)
-			cpu.Lo, cpu.Hi = ptr(0.1), ptr(0.4)
+			cpu.Lo, cpu.Hi = new(0.1), new(0.4)
 		}},
 		{name: "CPU time inside I/O calls saturates", sessions: 6.1, ms: group, low: 0.61, high: 3, boundBy: "cpu",
-			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, ServerCPUMs: ptr(0.4), OtherKernel: ptr(6)} }},
+			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, ServerCPUMs: new(0.4), OtherKernel: new(6.0)} }},
 		{name: "steal saturates", sessions: 6.1, ms: group, low: 0.61, high: 3, boundBy: "cpu",
-			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, ServerCPUMs: ptr(0.4), StealPercent: ptr(30)} }},
+			change: func(d *Diagnosis) { d.Host = &Host{Cores: 2, ServerCPUMs: new(0.4), StealPercent: new(30.0)} }},
 		{name: "a cgroup limit counts only the server", sessions: 6.1, ms: group, low: 0.68, high: 2.4, boundBy: "cpu",
 			change: func(d *Diagnosis) {
-				d.Host = &Host{Cores: 64, CPULimit: ptr(1), ServerCPUMs: ptr(0.4), OtherKernel: ptr(100)}
+				d.Host = &Host{Cores: 64, CPULimit: new(1.0), ServerCPUMs: new(0.4), OtherKernel: new(100.0)}
 			}},
 		{name: "background work on a large host adds nothing", sessions: 2, ms: group, low: 0.6, high: 0.7,
-			change: func(d *Diagnosis) { d.Host = &Host{Cores: 64, ServerCPUMs: ptr(0.2), OtherKernel: ptr(5)} }},
+			change: func(d *Diagnosis) { d.Host = &Host{Cores: 64, ServerCPUMs: new(0.2), OtherKernel: new(5.0)} }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d := diagnosed(c.sessions, c.ms)
@@ -125,7 +125,7 @@ func TestPredictRange(t *testing.T) {
 // TestPredictNoGain: a local disk's latency plus the host's wake-ups is no reason to change disks.
 func TestPredictNoGain(t *testing.T) {
 	d := diagnosed(4, parts{CommitFlush: 0.8, CPU: 0.1})
-	d.Storage.FlushMs, d.Host = ptr(0.4), &Host{Cores: 2, WakeupMs: ptr(0.02)}
+	d.Storage.FlushMs, d.Host = new(0.4), &Host{Cores: 2, WakeupMs: new(0.02)}
 	if p, ok := Predict(d, LocalNVMe()); ok {
 		t.Error(p.Sentence)
 	}
@@ -150,7 +150,7 @@ func TestPredictOrder(t *testing.T) {
 		ms[CommitFlush] += 0.01
 		d := diagnosed(0.01+draw("sessions", 100), ms)
 		if cores := rapid.IntRange(0, 16).Draw(t, "cores"); cores > 0 {
-			d.Host = &Host{Cores: cores, WakeupMs: ptr(draw("wake-up", 1) / 2), ServerCPUMs: ptr(draw("server", 5)), OtherKernel: ptr(draw("kernel", 5))}
+			d.Host = &Host{Cores: cores, WakeupMs: new(draw("wake-up", 1) / 2), ServerCPUMs: new(draw("server", 5)), OtherKernel: new(draw("kernel", 5))}
 		}
 		m := newModel(d, LocalNVMe())
 		if worst, _ := m.worst(); m.best() > worst*1.001 {
@@ -169,7 +169,7 @@ func TestWakeupAndKernelTime(t *testing.T) {
 	h := s.e.Host
 	h.Begin.setCPU(procfs.Stat{ContextSwitches: 1000})
 	h.End.setCPU(procfs.Stat{CPUTotal: procfs.CPUStat{User: 9, System: 5, Idle: 20, IRQ: 0.4, SoftIRQ: 0.6, Steal: 5}, ContextSwitches: 101000})
-	h.Begin.ServerKernel, h.End.ServerKernel = ptr(1), ptr(3)
+	h.Begin.ServerKernel, h.End.ServerKernel = new(1.0), new(3.0)
 	h.Begin.RunQueue, h.End.RunQueue = map[int]RunQueue{}, map[int]RunQueue{1: {WaitNs: 2e7, Runs: 1000}}
 	h.Begin.Data, h.End.Data = &DeviceCounters{}, &DeviceCounters{At: 20 * time.Second, Reads: 20000}
 	d := Assess(s.e)
@@ -190,7 +190,7 @@ func TestNoEstimateFromNoise(t *testing.T) {
 			}
 			return nil
 		}).counter("pg_stat_wal", "wal_sync", 5000).onHost(4).e)
-		d.Storage.FlushMs, d.WhatIf = ptr(3), nil
+		d.Storage.FlushMs, d.WhatIf = new(3.0), nil
 		a := assessor{d: d}
 		a.whatIf()
 		if (len(a.d.WhatIf) > 0) != want {
@@ -201,8 +201,8 @@ func TestNoEstimateFromNoise(t *testing.T) {
 
 // Six sessions hold one lock in turn, each for a sleep of 20 ms and a flush of 3 ms.
 func TestLocksHeldWhileSleepingGainLittle(t *testing.T) {
-	d := Diagnosis{Ms: ptr(138), Breakdown: []Part{{Name: CommitFlush, Ms: ptr(3)}, {Name: Unexplained, Ms: ptr(20)}, {Name: RowLocks, Ms: ptr(115)}}}
-	d.Storage.FlushMs = ptr(3)
+	d := Diagnosis{Ms: new(138.0), Breakdown: []Part{{Name: CommitFlush, Ms: new(3.0)}, {Name: Unexplained, Ms: new(20.0)}, {Name: RowLocks, Ms: new(115.0)}}}
+	d.Storage.FlushMs = new(3.0)
 	if p, ok := Predict(d, LocalNVMe()); !ok || p.LowMs < 120 || p.HighMs > 124 {
 		t.Errorf("want about 122 ms: %+v", p)
 	}

@@ -227,9 +227,7 @@ func TestSSNInForce(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var load sync.WaitGroup
 	for range 4 {
-		load.Add(1)
-		go func() { // WAL to send and replies to take, all the time
-			defer load.Done()
+		load.Go(func() { // WAL to send and replies to take, all the time
 			c, err := pgx.Connect(ctx, fmt.Sprintf("host=%s port=%d user=holdfast dbname=postgres synchronous_commit=local", p.cfg.RunDir, p.cfg.Port))
 			if err != nil {
 				t.Error(err)
@@ -239,7 +237,7 @@ func TestSSNInForce(t *testing.T) {
 			for ctx.Err() == nil {
 				_, _ = c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'load', repeat('x', 2000))")
 			}
-		}()
+		})
 	}
 	defer func() { cancel(); load.Wait() }()
 	var slowest time.Duration

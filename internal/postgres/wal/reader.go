@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 )
@@ -49,11 +50,11 @@ func (r *reader) close() {
 // timeline of the path that had begun by the end of that segment.
 func (r *reader) segment(at cluster.LSN) (Segment, bool) {
 	n := uint64(at) / r.size
-	for i := len(r.path) - 1; i >= 0; i-- {
-		if uint64(r.path[i].Fork)/r.size > n {
+	for _, step := range slices.Backward(r.path) {
+		if uint64(step.Fork)/r.size > n {
 			continue
 		}
-		if s := NthSegment(r.path[i].Timeline, n, r.size); r.have[s] {
+		if s := NthSegment(step.Timeline, n, r.size); r.have[s] {
 			return s, true
 		}
 	}

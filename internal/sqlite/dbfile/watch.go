@@ -156,8 +156,8 @@ func exclusiveLocker(table string, database, index uint64, self int) int {
 		for line := range strings.Lines(table) {
 			if f := strings.Fields(line); len(f) == 8 && f[1] == "POSIX" && strings.Contains(f[5], ":") {
 				pid, _ := strconv.Atoi(f[4])
-				at := strings.LastIndexByte(f[5], ':')
-				visit(pid, f[5][:at], f[5][at+1:], f[6])
+				dev, ino, _ := strings.CutLast(f[5], ":")
+				visit(pid, dev, ino, f[6])
 			}
 		}
 	}

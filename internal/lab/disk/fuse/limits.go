@@ -1,6 +1,7 @@
 package fuse
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -239,9 +240,7 @@ func (d *Drive) limitStats(m map[string]float64) {
 		m["queued_ms"] = float64(l.slots.queued.Load()) / 1e6
 	}
 	if l.throttle != nil {
-		for k, v := range l.throttle.Stats(now()) {
-			m[k] = v
-		}
+		maps.Copy(m, l.throttle.Stats(now()))
 	}
 }
 

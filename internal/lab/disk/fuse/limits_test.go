@@ -30,9 +30,7 @@ func directReads(t *testing.T, path string, size, threads int, d time.Duration) 
 	for range threads {
 		f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
 		must(t, err)
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			defer f.Close()
 			b := aligned(size)
 			for i := 0; time.Since(began) < d; i++ {
@@ -42,7 +40,7 @@ func directReads(t *testing.T, path string, size, threads int, d time.Duration) 
 				}
 				count.Add(1)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	return count.Load(), time.Since(began)

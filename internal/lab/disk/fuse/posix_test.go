@@ -455,13 +455,11 @@ func posixConcurrent(t *testing.T, dir string) {
 	defer shared.Close()
 	var wg sync.WaitGroup
 	for g := range 8 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			if err := hammer(fmt.Sprintf("%s/%d", dir, g), shared, g); err != nil {
 				t.Errorf("worker %d: %v", g, err)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	b, err := os.ReadFile(dir + "/shared")

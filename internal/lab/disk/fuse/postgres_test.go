@@ -52,9 +52,7 @@ func (p *postgres) load(first int64, stop <-chan struct{}) (wait func() []int64)
 	for w := range acked {
 		c, err := p.connect()
 		must(p.T, err)
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			defer func() { _ = c.Close(context.Background()) }()
 			ctx, cancel := context.WithCancel(context.Background())
 			defer cancel()
@@ -70,7 +68,7 @@ func (p *postgres) load(first int64, stop <-chan struct{}) (wait func() []int64)
 				acked[w] = append(acked[w], id)
 				p.acked.Add(1)
 			}
-		}()
+		})
 	}
 	return func() []int64 {
 		wg.Wait()

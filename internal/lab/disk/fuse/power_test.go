@@ -147,11 +147,9 @@ func TestCutFreesWaiters(t *testing.T) {
 	var wg sync.WaitGroup
 	errs := make([]error, len(files))
 	for i, f := range files {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			errs[i] = unix.Fdatasync(int(f.Fd()))
-		}()
+		})
 	}
 	waitFor(t, "a flush under way", func() bool {
 		s, err := d.Stats(d.ctx())
@@ -376,9 +374,7 @@ func flushesOfEight(t *testing.T, d *daemon) float64 {
 	must(t, err)
 	var wg sync.WaitGroup
 	for i := range 8 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			g, err := os.Create(d.path(string(rune('a' + i))))
 			if err == nil {
 				err = errors.Join(g.Sync(), g.Close())
@@ -386,7 +382,7 @@ func flushesOfEight(t *testing.T, d *daemon) float64 {
 			if err != nil {
 				t.Error(err)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	after, err := d.Stats(d.ctx())

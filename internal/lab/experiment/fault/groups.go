@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/holdfast-db/holdfast/internal/config"
@@ -44,9 +45,7 @@ func promoteGroups(spec config.Experiment, on setup.Kind, p experiment.Params) [
 			continue
 		}
 		g := experiment.Params{"hold_s": spec.Hold, "promote": promote}
-		for k, v := range p {
-			g[k] = v
-		}
+		maps.Copy(g, p)
 		gs = append(gs, g)
 	}
 	return gs

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"time"
 
@@ -157,9 +158,7 @@ func (o *observer) countOn(ctx context.Context) error {
 
 // addTo puts what was seen into a cell; after stop.
 func (o *observer) addTo(c *result.Cell) {
-	for name, v := range o.seen.metrics(c.Metrics["tps"]) {
-		c.Metrics[name] = v
-	}
+	maps.Copy(c.Metrics, o.seen.metrics(c.Metrics["tps"]))
 	if o.first.IsZero() {
 		return
 	}

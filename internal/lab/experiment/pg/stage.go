@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"path"
 	"strconv"
@@ -144,9 +145,7 @@ func (s *stage) begin(ctx context.Context, more pgsetup.Settings) (end func() er
 		// One writer that is early keeps that from the sessions.
 		"bgwriter_delay": "10ms", "bgwriter_lru_maxpages": "1000", "bgwriter_lru_multiplier": "4",
 	}
-	for k, v := range more {
-		settings[k] = v
-	}
+	maps.Copy(settings, more)
 	if have, err := s.pg.QueryText(ctx, "SELECT count(*)::text FROM pg_settings WHERE name = 'track_wal_io_timing'"); err != nil {
 		return nil, err
 	} else if have == "1" { // from PostgreSQL 14 on

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"uuid"
 
 	"golang.org/x/sync/errgroup"
 
@@ -46,9 +47,7 @@ type Volume struct {
 }
 
 func newVolume(o Options) *Volume {
-	var id [16]byte
-	_, _ = rand.Read(id[:]) // it never fails
-	v := &Volume{opts: o, secret: rand.Text(), uuid: fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])}
+	v := &Volume{opts: o, secret: rand.Text(), uuid: uuid.New().String()}
 	v.nodes = []*node{newReplica(o.Replicas[0], v.uuid), newReplica(o.Replicas[1], v.uuid)}
 	return v
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"path/filepath"
 	"sort"
@@ -253,9 +254,7 @@ func (i *Instance) connect(ctx context.Context, network, host string, params map
 	cfg.TLSConfig, cfg.Fallbacks = nil, nil
 	cfg.ConnectTimeout = setup.Scale(5*time.Second, i.TimeoutFactor)
 	cfg.RuntimeParams = map[string]string{"application_name": "holdfast", "lc_messages": "C"}
-	for k, v := range params {
-		cfg.RuntimeParams[k] = v
-	}
+	maps.Copy(cfg.RuntimeParams, params)
 	cfg.LookupFunc = func(_ context.Context, h string) ([]string, error) { return []string{h}, nil }
 	cfg.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		addr := net.JoinHostPort(host, strconv.Itoa(i.Port))

@@ -3,6 +3,7 @@ package pg
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strings"
 	"time"
@@ -46,9 +47,7 @@ func (i *Instance) conninfo(from *Instance, app string, timeout int) string {
 // standby.signal are written; a running one is reloaded.
 func (i *Instance) Follow(ctx context.Context, from *Instance, s Settings) error {
 	with := Settings{}
-	for k, v := range s {
-		with[k] = v
-	}
+	maps.Copy(with, s)
 	with["primary_conninfo"] = i.conninfo(from, i.Name, againAfter)
 	with["primary_slot_name"] = ""
 	if err := i.Configure(ctx, with); err != nil {

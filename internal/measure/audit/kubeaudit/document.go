@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -235,10 +236,8 @@ func hasPastedKey(value any) bool {
 			}
 		}
 	case []any:
-		for _, child := range v {
-			if hasPastedKey(child) {
-				return true
-			}
+		if slices.ContainsFunc(v, hasPastedKey) {
+			return true
 		}
 	}
 	return false

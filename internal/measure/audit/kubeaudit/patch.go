@@ -94,9 +94,7 @@ func applyPatch(objects []manifest, patch any, target *selector) (_ []manifest, 
 func merge(base, patch tree) tree {
 	merged := tree{}
 	if patch["$patch"] != "replace" {
-		for key, value := range base {
-			merged[key] = value
-		}
+		maps.Copy(merged, base)
 	}
 	for key, value := range patch {
 		child, isTree := value.(tree)

@@ -75,14 +75,12 @@ func (ac *Access) CloseAndDisconnect() {
 		hup()
 	}
 	ac.PollNow()
-	ac.Background.Add(1)
-	go func() {
-		defer ac.Background.Done()
+	ac.Background.Go(func() {
 		if late {
 			hup()
 		}
 		ac.disconnectClients(ac.Lifetime, s, disconnectPeriod)
-	}()
+	})
 }
 
 // disconnectPeriod covers clients that authenticated just before access closed. The monitor

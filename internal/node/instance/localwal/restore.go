@@ -139,8 +139,8 @@ func Restore(runDir, stateDir, name, target string) error {
 	if err != nil {
 		return err
 	}
-	for n := len(dirs) - 1; n >= 0; n-- { // the latest first
-		from := filepath.Join(stateDir, "aside", dirs[n].Name(), name)
+	for _, dir := range slices.Backward(dirs) { // the latest first
+		from := filepath.Join(stateDir, "aside", dir.Name(), name)
 		st, err := os.Stat(from)
 		if err != nil {
 			continue

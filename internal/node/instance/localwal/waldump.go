@@ -24,9 +24,7 @@ func (wc *Cache) VerifyAhead() {
 	if of == nil || of != wc.postmaster.Current() || v.Primary || len(v.History) == 0 || !wc.verifying.CompareAndSwap(false, true) {
 		return
 	}
-	wc.Background.Add(1)
-	go func() {
-		defer wc.Background.Done()
+	wc.Background.Go(func() {
 		defer wc.verifying.Store(false)
 		rep, err := wc.Scan(wc.Lifetime, Status{Running: true, Recovering: true, Replayed: v.Replayed, Received: v.End, live: true}, scanOnly)
 		if err != nil {
@@ -41,7 +39,7 @@ func (wc *Cache) VerifyAhead() {
 				wc.mu.Unlock()
 			}
 		}
-	}()
+	})
 }
 
 // verify lowers r.Replayable to what pg_waldump can read. The caller holds mu.

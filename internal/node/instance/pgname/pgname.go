@@ -62,12 +62,12 @@ func ParseSlot(name string) (m cluster.Member, ok bool) {
 }
 
 func splitIncarnation(name string) (m cluster.Member, ok bool) {
-	at := strings.LastIndexByte(name, '_')
-	if at < 1 {
+	prefix, number, _ := strings.CutLast(name, "_")
+	if prefix == "" || number == "" {
 		return cluster.Member{}, false
 	}
-	n, err := strconv.ParseUint(name[at+1:], 10, 64)
-	node := strings.ReplaceAll(name[:at], "_", "-")
+	n, err := strconv.ParseUint(number, 10, 64)
+	node := strings.ReplaceAll(prefix, "_", "-")
 	if err != nil || n == 0 || !nameForm.MatchString(node) {
 		return cluster.Member{}, false
 	}

@@ -286,9 +286,7 @@ func (pm *Postmaster) Discover() {
 func (pm *Postmaster) watchExit(s *Server, pidfd int) {
 	exit := make(chan *unix.WaitStatus, 1)
 	go pm.watchCrash(s, exit) // not waited for: the log's disk may hang
-	pm.Background.Add(1)
-	go func() {
-		defer pm.Background.Done()
+	pm.Background.Go(func() {
 		defer close(exit)
 		defer func() { _ = unix.Close(pidfd) }()
 		end, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
@@ -326,7 +324,7 @@ func (pm *Postmaster) watchExit(s *Server, pidfd int) {
 			pm.PollNow()
 			return
 		}
-	}()
+	})
 }
 
 // UntilExit returns a context that is cancelled when s exits.

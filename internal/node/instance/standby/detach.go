@@ -47,14 +47,12 @@ func (fo *Follower) StopReceivers(ctx context.Context) cluster.Done {
 	pm := fo.postmaster.Current()
 	if pm != nil {
 		fo.postmaster.ReloadReplay() // only the startup process requests new receivers
-		fo.Background.Add(1)
-		go func() { // not waited for: the server may not answer
-			defer fo.Background.Done()
+		fo.Background.Go(func() {    // not waited for: the server may not answer
 			fo.unblockReplay(fo.Lifetime, pm.PID)
 			if wait.Sleep(fo.Lifetime, deferredReloadDelay) {
 				fo.postmaster.Reload()
 			}
-		}()
+		})
 	}
 	began := time.Now()
 	again := began.Add(sigtermInterval)

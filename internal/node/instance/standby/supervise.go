@@ -56,9 +56,7 @@ func (fo *Follower) awaitUpstream(ctx context.Context, at peer.Endpoint, cred ce
 // lacking if the upstream no longer has the required WAL.
 func (fo *Follower) supervise(p fenceToken, x cluster.Follow, at peer.Endpoint, cred certs.Credential, lacking func()) {
 	seq := fo.upstream.BeginSupervision()
-	fo.Background.Add(1)
-	go func() {
-		defer fo.Background.Done()
+	fo.Background.Go(func() {
 		defer fo.upstream.EndSupervision(seq)
 		// The slot usually exists. Waiting for the stream is cheaper for a just-promoted
 		// upstream than another TLS connection.
@@ -112,7 +110,7 @@ func (fo *Follower) supervise(p fenceToken, x cluster.Follow, at peer.Endpoint, 
 				return
 			}
 		}
-	}()
+	})
 }
 
 // isStreaming reports whether a walreceiver streams; ok is false if unknown. The status column

@@ -162,9 +162,7 @@ func (w *Queue) rest(ctx context.Context, t Task, done func()) {
 		t.answer(cluster.Done{OK: true})
 		return
 	}
-	w.wg.Add(1)
-	go func() {
-		defer w.wg.Done()
+	w.wg.Go(func() {
 		d := t.Rest(ctx)
 		if !d.OK && ctx.Err() != nil {
 			d.Why = context.Cause(ctx).Error()
@@ -173,7 +171,7 @@ func (w *Queue) rest(ctx context.Context, t Task, done func()) {
 			done()
 		}
 		t.answer(d)
-	}()
+	})
 }
 
 // answer reports the outcome if the effect has an ID.

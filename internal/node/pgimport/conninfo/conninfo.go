@@ -125,9 +125,9 @@ func parseURI(rest string) (map[string]string, error) {
 	rest, query, _ := strings.Cut(rest, "?")
 	authority, database, _ := strings.Cut(rest, "/")
 	raw := map[string]string{"dbname": database}
-	if at := strings.LastIndex(authority, "@"); at >= 0 {
-		raw["user"], raw["password"], _ = strings.Cut(authority[:at], ":")
-		authority = authority[at+1:]
+	if userinfo, addresses, found := strings.CutLast(authority, "@"); found {
+		raw["user"], raw["password"], _ = strings.Cut(userinfo, ":")
+		authority = addresses
 	}
 	if strings.Contains(database, "@") { // probably the end of a password
 		return nil, errURI

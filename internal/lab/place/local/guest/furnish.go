@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"uuid"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -74,12 +75,8 @@ func furnish(c Config) error {
 
 // renewBootID lets programs tell a power cycle from their own restart, as on a real host.
 func renewBootID() error {
-	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
-	if err != nil {
-		return err
-	}
 	own := filepath.Join(etcDir, "boot_id")
-	if err := os.WriteFile(own, id, 0o444); err != nil {
+	if err := os.WriteFile(own, []byte(uuid.New().String()+"\n"), 0o444); err != nil {
 		return err
 	}
 	return unix.Mount(own, "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, "")
