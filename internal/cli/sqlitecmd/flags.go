@@ -122,7 +122,7 @@ func (f *sqliteFlags) serviceOptions(env command.Env, path, location string) (o 
 		return o, err
 	}
 	if problem := f.Notify.CheckHost(); problem != nil {
-		return o, fmt.Errorf("%s: notify.%s: %w", f.notifyFile, problem.Key, problem)
+		return o, fmt.Errorf("%s: notify.%s: %w", f.notifyFile, problem.Key, *problem)
 	}
 	if f.tokenFile != "" {
 		token, err := os.ReadFile(f.tokenFile)

@@ -368,13 +368,13 @@ func (n *node) reload(returned, shown func()) {
 		if n.rejectLoad {
 			return
 		}
-		read := func() (cluster.SSN, upstream, bool) {
+		read := func() (cluster.SSN, upstream) {
 			if p.permit.there {
-				return p.permit.ssn, p.permit.up, p.permit.open
+				return p.permit.ssn, p.permit.up
 			}
-			return p.durSSN, upstream{}, false
+			return p.durSSN, upstream{}
 		}
-		p.pmSSN, p.upstream, _ = read()
+		p.pmSSN, p.upstream = read()
 		if p.primary {
 			p.upstream = upstream{}
 		}
@@ -383,12 +383,12 @@ func (n *node) reload(returned, shown func()) {
 			d := gap()
 			last = max(last, d)
 			n.on(onPG, d, func() {
-				s.ssn, _, _ = read()
+				s.ssn, _ = read()
 				w.checkSSN()
 			})
 		}
 		n.on(onPG, gap()+gap(), func() { // the checkpointer, which may be busy
-			x, _, _ := read()
+			x, _ := read()
 			was := p.defined
 			p.defined = x.K > 0
 			if was && !p.defined {

@@ -74,7 +74,7 @@ func notifyOf(dir string, keys map[string]string) (s notify.Settings, err error)
 		bad = s.CheckHost()
 	}
 	if bad != nil {
-		return s, fmt.Errorf("%s: %w", bad.Key, bad)
+		return s, fmt.Errorf("%s: %w", bad.Key, *bad)
 	}
 	return s, nil
 }
