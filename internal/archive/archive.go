@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"strings"
 	"sync"
 	"time"
 
@@ -42,12 +41,9 @@ func (o Options) Validate() error {
 }
 
 func (o Options) recipients() ([]age.Recipient, error) {
-	if len(o.AgeRecipients) == 0 {
-		return nil, nil
-	}
-	parsed, err := age.ParseRecipients(strings.NewReader(strings.Join(o.AgeRecipients, "\n")))
-	if err != nil { // not quoted: it may be a private key
-		return nil, errors.New("invalid age recipient: use the public key (age1...) that age-keygen prints")
+	parsed, err := bucket.ParseRecipients(o.AgeRecipients)
+	if err != nil {
+		return nil, fmt.Errorf("invalid age recipient: %w", err)
 	}
 	return parsed, nil
 }

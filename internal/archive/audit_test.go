@@ -41,7 +41,7 @@ func TestAudit(t *testing.T) {
 func TestAuditWithoutThePrivateKey(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := newSite(t)
-	key, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
 	s.options.AgeRecipients = []string{key.Recipient().String()}
 	s.use(s.options)
 	s.options.AgeIdentityFile = s.newPath() // for restores only

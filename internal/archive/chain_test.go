@@ -318,7 +318,7 @@ func testChainAcrossAFailover(t *testing.T, s *site) {
 func TestEncryptedChain(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := newSite(t)
-	key, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
 	s.options.AgeRecipients = []string{key.Recipient().String()}
 	s.use(s.options)
 	s.options.AgeIdentityFile = s.newPath() // for restores only
@@ -336,7 +336,7 @@ func TestEncryptedChain(t *testing.T) {
 	s.use(s.options) // now with the private key
 	p.increment(p, full)
 	s.verify(0, "pg_verifybackup")
-	next, _ := age.GenerateX25519Identity()
+	next, _ := age.GenerateHybridIdentity()
 	s.options.AgeRecipients = append(s.options.AgeRecipients, next.Recipient().String())
 	s.use(s.options)
 	p.fullInstead("keys have changed", basebackup.Options{Secret: []byte("b")})

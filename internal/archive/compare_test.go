@@ -23,7 +23,7 @@ var (
 // writtenArchive has a tail for each letter. An upper-case one has a commit.
 func writtenArchive(t *testing.T, letters string, encrypted bool) *Archive {
 	o := Options{Options: bucket.Options{URL: "file://" + t.TempDir()}}
-	if key, _ := age.GenerateX25519Identity(); encrypted {
+	if key, _ := age.GenerateHybridIdentity(); encrypted {
 		o.AgeRecipients = []string{key.Recipient().String()}
 	}
 	a, err := Open(t.Context(), o, "shop")

@@ -22,7 +22,7 @@ type copyCase struct {
 func newCopyCase(t *testing.T, encrypted, hasKey, mirror bool) (c copyCase) {
 	c.src, _ = newMemoryArchive(0)
 	c.dst, _ = newMemoryArchive(0)
-	key, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
 	if encrypted {
 		c.src.recipients = []age.Recipient{key.Recipient()}
 	}

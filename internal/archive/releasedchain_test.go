@@ -23,7 +23,7 @@ const releasedChain = "archives/incremental"
 func TestRecordChain(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := newSiteWith(t, testenv.PostgresMajor(t, 15), testenv.Memory(t))
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateX25519Identity() //nolint:staticcheck // users of the releases have such keys
 	check(t, err)
 	s.options.AgeRecipients, s.options.AgeIdentityFile = []string{key.Recipient().String()}, s.newPath()
 	keyFile := fmt.Appendln(nil, "# A test key. It protects only the sample archive beside it.\n"+key.String())

@@ -28,8 +28,8 @@ func TestEncryptedArchiveOnS3(t *testing.T) {
 		check(t, os.WriteFile(name, []byte(text), 0o600))
 		return name
 	}
-	key, _ := age.GenerateX25519Identity()
-	other, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
+	other, _ := age.GenerateHybridIdentity()
 	s.use(archive.Options{Options: gateway.Options("pg"), AgeRecipients: []string{key.Recipient().String()}})
 	s.restoreFails(1, "no archive found")
 	p := s.initdb().startShipping(ship.Config{Identity: archive.Identity{Owner: "first"}})

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"filippo.io/age"
-
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
@@ -146,6 +144,7 @@ func (n *Node) validateArchive() error {
 	same := func(o bucket.Options, suffix string) bool {
 		return o.Endpoint == a.Endpoint && strings.TrimRight(o.URL, "/") == strings.TrimRight(a.URL, "/")+suffix
 	}
+	_, recipientsErr := bucket.ParseRecipients(a.AgeRecipients)
 	switch p, _ := a.Policy(); {
 	case err != nil || a.URL == "":
 		return err
@@ -153,8 +152,8 @@ func (n *Node) validateArchive() error {
 		return at("archive.keep", errors.New("use 1 or more backups; to keep all, set keep_for: forever"))
 	case !slices.Contains([]string{"", "zstd", Gzip}, a.Compression):
 		return at("archive.compression", errors.New("use zstd, or gzip for backups that barman can read"))
-	case slices.ContainsFunc(a.AgeRecipients, invalidRecipient):
-		return at("archive.age_recipients", errors.New("use the public key (age1...) that age-keygen prints"))
+	case recipientsErr != nil:
+		return at("archive.age_recipients", recipientsErr)
 	case same(a.CopyTo.Options, ""):
 		return at("archive.copy_to", errors.New("this is the archive itself; use another bucket"))
 	case same(from.Options, "/"+n.Cluster):
@@ -186,11 +185,6 @@ func (n *Node) validateReplicationPort() error {
 		return at("postgres.replication_port", errors.New("use a port that neither Postgres nor the agent uses, such as 5433"))
 	}
 	return nil
-}
-
-func invalidRecipient(key string) bool {
-	_, err := age.ParseRecipients(strings.NewReader(key))
-	return err != nil
 }
 
 func absolute(key, path string) error {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"filippo.io/age"
 )
 
 const nodeWithoutArchive = `cluster: shop
@@ -50,5 +52,22 @@ func TestInvalidArchive(t *testing.T) {
 		if _, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+"archive: "+text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
+	}
+}
+
+func TestRecipientsAreOfOneKind(t *testing.T) {
+	classic, _ := age.GenerateX25519Identity() //nolint:staticcheck // age-keygen made these before 1.4
+	hybrid, _ := age.GenerateHybridIdentity()
+	parse := func(keys ...string) error {
+		_, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+"archive: {url: s3://b, age_recipients: ["+strings.Join(keys, ", ")+"]}"))
+		return err
+	}
+	for _, key := range []string{classic.Recipient().String(), hybrid.Recipient().String()} {
+		if err := parse(key, key); err != nil {
+			t.Errorf("%.10s: %v", key, err)
+		}
+	}
+	if err := parse(classic.Recipient().String(), hybrid.Recipient().String()); err == nil || !strings.Contains(err.Error(), "one kind") {
+		t.Errorf("a classic and a post-quantum key: %v", err)
 	}
 }

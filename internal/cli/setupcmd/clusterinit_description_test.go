@@ -93,7 +93,7 @@ type describedArchive struct {
 func newDescribedArchive(t *testing.T, encrypted bool, edit func(archive.ConfigFiles)) describedArchive {
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	s := describedArchive{t: t, keyFile: filepath.Join(t.TempDir(), "key")}
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	s.must(err)
 	s.must(os.WriteFile(s.keyFile, []byte(key.String()), 0o600))
 	s.old, err = config.ParseNode("old.yaml", []byte(strings.Replace(everyKey, "RECIPIENT", key.Recipient().String(), 1)))
@@ -201,7 +201,7 @@ func TestInitPrintsTheInheritance(t *testing.T) {
 
 func TestInitFlagsOverrideTheDescription(t *testing.T) {
 	const rule = "hostssl all all 10.0.0.0/8 scram-sha-256"
-	key, _ := age.GenerateX25519Identity()
+	key, _ := age.GenerateHybridIdentity()
 	c, named := newDescribedArchive(t, false, nil).init(append(threeNewNodes, "--mode", "preferred", "--k", "1", "--profile", "default", "--cross-zone=false",
 		"--port", "5432", "--hba", rule, "--archive", "s3://other/pg", "--archive-full-every", "off", "--archive-age-recipient", key.Recipient().String())...)
 	a := c.Archive

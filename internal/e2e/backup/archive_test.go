@@ -137,7 +137,7 @@ func TestScheduleRetentionAndCopy(t *testing.T) {
 	a, second := c.Nodes[0], filepath.Join(c.Dir, "copy")
 	c.add("archive", "url: file://"+filepath.Join(c.Dir, "archive"), "backup_every: 4s", "verify_every: 1h", "verify_dir: "+a.Dir(), "keep: 2",
 		"copy_to: {url: 'file://"+second+"', interval: 1s}")
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	c.must(err)
 	keyFile := filepath.Join(c.Dir, "age.key")
 	c.must(os.WriteFile(keyFile, []byte(key.String()), 0o600))

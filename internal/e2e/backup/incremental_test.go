@@ -30,7 +30,7 @@ func (c fixture) createBackup(flags ...string) (b createdBackup) {
 // Members have only the public key. The copy follows, and is pruned by whole chains.
 func TestIncrementalSchedule(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -422,7 +422,7 @@ func TestMembersWithOtherArchiveSettings(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newShare(t, clustertest.Options{})
 	b := c.Standbys()[0]
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	c.must(err)
 	edit := func(old, text string) {
 		b.EditConfig(strings.NewReplacer(old, text).Replace)

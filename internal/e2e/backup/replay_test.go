@@ -276,7 +276,7 @@ func TestUnreplayedArchiveNeedsConsent(t *testing.T) {
 		c.promote(recovery, 0, allowUnreplayed)
 	})
 	t.Run("the key is elsewhere", func(t *testing.T) {
-		key, err := age.GenerateX25519Identity()
+		key, err := age.GenerateHybridIdentity()
 		if err != nil {
 			t.Fatal(err)
 		}

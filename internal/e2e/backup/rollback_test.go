@@ -433,7 +433,7 @@ func TestRollbackListsPreparedTransactions(t *testing.T) {
 func TestRollbackKeepsDisks(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newOrders(t, clustertest.Options{Nodes: []string{"a"}})
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	c.must(err)
 	a, keyFile, second := c.Nodes[0], filepath.Join(c.Dir, "age.key"), filepath.Join(c.Dir, "copy")
 	c.must(os.WriteFile(keyFile, []byte(key.String()), 0o600))

@@ -47,7 +47,7 @@ func TestRecordFiles(t *testing.T) {
 
 func TestRecordCluster(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateX25519Identity() //nolint:staticcheck // users of the releases have such keys
 	must(t, err)
 	archive := testenv.Memory(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=y", "c,zone=z"},

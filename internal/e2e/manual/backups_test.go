@@ -86,7 +86,7 @@ func restoreElsewhere(s *site, page *manualtest.Page) {
 
 func encrypt(s *site, page *manualtest.Page, hosts []*host) {
 	page.Omit("age-keygen -o key.txt", "the test makes the key with age's library")
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	must(s.t, err)
 	for _, h := range hosts {
 		h.write("/etc/holdfast/orders/key.txt", key.String()+"\n")

@@ -17,8 +17,8 @@ import (
 )
 
 // ageKey returns the flag for a new private key.
-func (s *site) ageKey() (flag string, key *age.X25519Identity) {
-	key, err := age.GenerateX25519Identity()
+func (s *site) ageKey() (flag string, key *age.HybridIdentity) {
+	key, err := age.GenerateHybridIdentity()
 	s.check(err)
 	file := filepath.Join(s.TempDir(), "key.txt")
 	s.check(os.WriteFile(file, []byte(key.String()+"\n"), 0o600))
@@ -79,9 +79,32 @@ func TestEncryptedReplica(t *testing.T) {
 		if err != nil || e.IsDir() {
 			return err
 		}
-		return os.Truncate(path, 400)
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+		return os.Truncate(path, info.Size()-40)
 	}))
 	a.run(3, "damaged", "status", s.url, identity, "--verify")
+}
+
+func TestChangeToAPostQuantumKey(t *testing.T) {
+	s := onDirectory(t)
+	old, err := age.GenerateX25519Identity() //nolint:staticcheck // age-keygen made these before 1.4
+	s.check(err)
+	_, next := s.ageKey()
+	file := filepath.Join(s.TempDir(), "keys.txt")
+	identity := "--age-identity-file=" + file
+	s.check(os.WriteFile(file, []byte(old.String()+"\n"), 0o600))
+	a := s.host().insert("a")
+	a.once(0, "", identity)
+
+	s.check(os.WriteFile(file, []byte(old.String()+"\n"+next.String()+"\n"), 0o600))
+	a.once(1, "one kind", identity, "--age-recipient", old.Recipient().String(), "--age-recipient", next.Recipient().String())
+	a.insert("b").once(0, "", identity)
+	s.requireEncrypted(old, "Qx7Zp2Kw9Vb4") // for a host that has only the old key yet
+	a.insert("c").once(0, "", identity, "--age-recipient", next.Recipient().String())
+	s.restored(identity).has("a b c ")
 }
 
 func TestEncryptionCoversOtherFiles(t *testing.T) {

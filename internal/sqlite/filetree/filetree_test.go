@@ -372,7 +372,7 @@ func TestFilesOfADroppedKeyAreUploadedAgain(t *testing.T) {
 	s := newSite(t)
 	plain, want := s.Objects.Large, map[string]string{}
 	for _, generation := range []string{"old", "new"} {
-		key, err := age.GenerateX25519Identity()
+		key, err := age.GenerateHybridIdentity()
 		s.check(err)
 		b := bucket.Encrypt(plain, []age.Recipient{key.Recipient()}, []age.Identity{key}, func(string) bool { return false })
 		s.Objects = Objects{b, b}

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // A replica is encrypted from its first epoch on, or never. No host can therefore add plain data to an encrypted one.
@@ -41,9 +43,9 @@ func (k Keys) parse() (_ *keyring, err error) {
 		return nil, errors.New("the age identity is invalid") // the error may quote a private key
 	}
 	if len(k.Recipients) == 0 {
-		ring.recipients = publicKeys(ring.identities)
-	} else if ring.recipients, err = age.ParseRecipients(strings.NewReader(strings.Join(k.Recipients, "\n"))); err != nil {
-		return nil, errors.New("invalid --age-recipient: use the public key (age1...) that age-keygen prints")
+		ring.recipients = bucket.OfFirstKind(publicKeys(ring.identities)) // during a change of keys, only the earlier one is on every host
+	} else if ring.recipients, err = bucket.ParseRecipients(k.Recipients); err != nil {
+		return nil, fmt.Errorf("invalid --age-recipient: %w", err)
 	}
 	check, err := age.EncryptReader(strings.NewReader(""), ring.recipients...)
 	if err == nil {
