@@ -110,13 +110,13 @@ func flagHelp(cmd *cobra.Command, full bool, omit ...string) string {
 	if !common.HasAvailableFlags() {
 		return ""
 	}
-	text := "Flags:\n" + common.FlagUsagesWrapped(command.HelpWidth)
+	text := "Flags:\n" + flagUsages(common)
 	if !full && len(titles) > 0 {
 		text += fmt.Sprintf("\nMore flags, described by `holdfast help%s`:\n", strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()))
 	}
 	for _, title := range titles {
 		if full {
-			text += "\n" + title + ":\n" + sections[title].FlagUsagesWrapped(command.HelpWidth)
+			text += "\n" + title + ":\n" + flagUsages(sections[title])
 			continue
 		}
 		words := []string{"  " + title + ":"}
@@ -124,6 +124,20 @@ func flagHelp(cmd *cobra.Command, full bool, omit ...string) string {
 		text += strings.Join(termtext.Fill(words, command.HelpWidth, "    "), "\n") + "\n"
 	}
 	return strings.TrimRight(text, "\n")
+}
+
+// flagUsages describes flags as pflag does, but without "[=true|false]" after each switch.
+func flagUsages(flags *pflag.FlagSet) string {
+	shown := pflag.NewFlagSet("", pflag.ContinueOnError)
+	shown.SortFlags = false
+	flags.VisitAll(func(f *pflag.Flag) {
+		plain := *f
+		if f.Value.Type() == "bool" {
+			plain.Value = struct{ pflag.Value }{f.Value} // hides IsBoolFlag
+		}
+		shown.AddFlag(&plain)
+	})
+	return shown.FlagUsagesWrapped(command.HelpWidth)
 }
 
 var cobraFlagSections = regexp.MustCompile(`(?s)\n\nFlags:\n.*?\n(\n|$)(Global Flags:\n.*?\n(\n|$))?`)

@@ -92,7 +92,7 @@ func MarkdownReference(root *cobra.Command) string {
 	for _, g := range flagGroups {
 		if g.name != "" {
 			title := strings.ToUpper(g.name[:1]) + g.name[1:]
-			fmt.Fprintf(&b, "\n### %s flags\n\n```text\n%s```\n", title, g.flagSet(root).FlagUsagesWrapped(command.HelpWidth))
+			fmt.Fprintf(&b, "\n### %s flags\n\n```text\n%s```\n", title, flagUsages(g.flagSet(root)))
 		}
 	}
 	for _, cmd := range commands {
