@@ -87,7 +87,7 @@ func TestCopyChecksEncryptedWALWithTheKey(t *testing.T) {
 	c := newCopyCase(t, true, true, false)
 	key := buckettest.Keys(t, c.src.Bucket, walDir)[0]
 	data := buckettest.Get(t, c.src.Bucket, key)
-	data[len(data)/2] ^= 1
+	data[len(data)-40] ^= 1 // in the contents; a damaged header looks like one for another key
 	buckettest.Put(t, c.src.Bucket, key, data)
 	if left := c.run(t); !slices.Equal(left, []string{key}) {
 		t.Errorf("left out %v", left)
