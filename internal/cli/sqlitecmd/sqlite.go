@@ -296,7 +296,7 @@ The exit code is 0 if replication is healthy, 3 for an alarm, and 2 if the bucke
 			if err != nil {
 				return err
 			}
-			s, err := r.Status(cmd.Context(), verify)
+			s, err := sqlite.Status(cmd.Context(), r, verify)
 			if err != nil {
 				return sqliteError(err)
 			}

@@ -6,7 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
@@ -66,6 +70,35 @@ func (o Objects) get(ctx context.Context, p Part, to io.Writer) error {
 		return fmt.Errorf("%s: %w", keyOf(p.Object), errWrongContents)
 	}
 	return err
+}
+
+// Verify downloads the current files of j, and returns the sorted names of those that cannot be restored.
+func (o Objects) Verify(ctx context.Context, j Journal) (lost []string, err error) {
+	var mu sync.Mutex
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(parallel)
+	for name := range j {
+		v := j.current(name)
+		if !v.isRegular() {
+			continue
+		}
+		reads.Go(func() error {
+			for _, p := range v.Parts {
+				if err := o.get(ctx, p, io.Discard); isLost(err) {
+					mu.Lock()
+					defer mu.Unlock()
+					lost = append(lost, name)
+					return nil
+				} else if err != nil {
+					return fmt.Errorf("download %s: %w", name, err)
+				}
+			}
+			return nil
+		})
+	}
+	err = reads.Wait()
+	slices.Sort(lost)
+	return lost, err
 }
 
 // isLost reports whether another attempt to get a part would fail too.
