@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"sync"
 	"time"
 
@@ -79,7 +78,7 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 	}
 	keys := o.AgeIdentity
 	if keys == nil && o.AgeIdentityFile != "" {
-		if keys, err = ReadAgeIdentity(o.AgeIdentityFile); err != nil {
+		if keys, err = bucket.ReadAgeIdentity(o.AgeIdentityFile); err != nil {
 			return nil, err
 		}
 	}
@@ -89,18 +88,6 @@ func Open(ctx context.Context, o Options, name string) (*Archive, error) {
 		}
 	}
 	return a, nil
-}
-
-// ReadAgeIdentity reads and checks a file of private keys.
-func ReadAgeIdentity(path string) ([]byte, error) {
-	keys, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("read the age identity: %w", err)
-	}
-	if _, err := age.ParseIdentities(bytes.NewReader(keys)); err != nil {
-		return nil, fmt.Errorf("%s is not an age identity file: use the file that age-keygen wrote", path)
-	}
-	return keys, nil
 }
 
 // OpenURL is Open for an o.URL that ends in the cluster's name.

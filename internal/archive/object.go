@@ -161,7 +161,7 @@ func (a *Archive) decode(ctx context.Context, key string, r io.Reader, jobs int,
 			return fmt.Errorf("%w: give the private key with --age-identity-file", ErrEncrypted)
 		}
 		if r, err = age.Decrypt(r, a.identities...); errors.As(err, new(*age.NoIdentityMatchError)) {
-			return fmt.Errorf("%w, and no key in the age identity file opens %s", ErrEncrypted, key)
+			return fmt.Errorf("%w, and no key in the age identity file opens %s: add the key that was in use then", ErrEncrypted, key)
 		} else if err != nil {
 			return Corrupt(key, err)
 		}

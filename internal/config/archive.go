@@ -187,6 +187,26 @@ func (n *Node) validateReplicationPort() error {
 	return nil
 }
 
+// CheckAgeIdentity checks archive.age_identity_file on this host. Archiving needs to read it, and verification needs a key that fits.
+func (n *Node) CheckAgeIdentity() error {
+	const key = "archive.age_identity_file"
+	a := n.Archive
+	if self, _ := n.Self(); self.Witness || a.AgeIdentityFile == "" {
+		return nil
+	}
+	private, err := bucket.ReadAgeIdentity(a.AgeIdentityFile)
+	if err != nil {
+		return n.At(key, err)
+	}
+	policy, _ := a.Policy()
+	recipients, _ := bucket.ParseRecipients(a.AgeRecipients) // the parser of node.yaml has checked both
+	verifiesEncrypted := policy.VerifyEvery > 0 && len(recipients) > 0
+	if verifiesEncrypted && !bucket.Opens(private, recipients) {
+		return n.At(key, errors.New("none of its keys belongs to archive.age_recipients, so new backups could not be verified: add the private key of one of them"))
+	}
+	return nil
+}
+
 func absolute(key, path string) error {
 	if path != "" && !filepath.IsAbs(path) {
 		return at(key, errors.New("use an absolute path"))

@@ -1,6 +1,9 @@
 package config
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -69,5 +72,46 @@ func TestRecipientsAreOfOneKind(t *testing.T) {
 	}
 	if err := parse(classic.Recipient().String(), hybrid.Recipient().String()); err == nil || !strings.Contains(err.Error(), "one kind") {
 		t.Errorf("a classic and a post-quantum key: %v", err)
+	}
+}
+
+func TestErrorsHidePrivateKeys(t *testing.T) {
+	key, _ := age.GenerateHybridIdentity()
+	secret := key.String()
+	for _, setting := range []string{"age_recipients: ", "age_identity_file: ", "age_identity_file: /", "age_identity: "} {
+		n, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+"archive:\n  url: s3://b\n  "+setting+secret))
+		if err == nil {
+			err = n.CheckAgeIdentity()
+		}
+		if err == nil || strings.Contains(err.Error(), secret[20:30]) {
+			t.Errorf("%s: %v", setting, err)
+		}
+	}
+}
+
+func TestVerificationNeedsAKeyThatFits(t *testing.T) {
+	key, _ := age.GenerateHybridIdentity()
+	other, _ := age.GenerateHybridIdentity()
+	file := filepath.Join(t.TempDir(), "key.txt")
+	if err := os.WriteFile(file, []byte(key.String()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		recipient          *age.HybridIdentity
+		file, verify, want string
+	}{
+		{key, file, "7d", "<nil>"},
+		{other, file, "off", "<nil>"}, // the key of earlier backups
+		{other, file, "7d", "none of its keys"},
+		{key, file + ".missing", "off", "no such file"},
+	} {
+		section := fmt.Sprintf("archive: {url: s3://b, age_recipients: %s, age_identity_file: %s, verify_every: %s}", c.recipient.Recipient(), c.file, c.verify)
+		n, err := ParseNode("node.yaml", []byte(nodeWithoutArchive+section))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprint(n.CheckAgeIdentity()); !strings.Contains(got, c.want) {
+			t.Errorf("got %.200s, want %q", got, c.want)
+		}
 	}
 }

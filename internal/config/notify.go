@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
@@ -49,7 +50,7 @@ var (
 	keyAndValue = regexp.MustCompile(`^(.*?\bpass\w*\W?\s*[:=]?|[\s"'-]*[\w-]+["']?\s*[:=]?)\s*(.*)`)
 )
 
-// hideSecrets replaces the URLs and passwords of notifications and client rules in the lines that errors quote.
+// hideSecrets replaces private keys, and the URLs and passwords of notifications and client rules, in the lines that errors quote.
 func (src *source) hideSecrets() {
 	inSection := false
 	for i, line := range src.lines {
@@ -71,6 +72,7 @@ func (src *source) hideSecrets() {
 				}
 			}
 		}
+		found = append(found, bucket.PrivateAgeKey.FindAllString(line, -1)...)
 		for _, m := range ruleSecret.FindAllStringSubmatch(line, -1) {
 			found = append(found, m[1]+m[2])
 		}

@@ -54,7 +54,7 @@ func (h *hostServices) protectPackages(ctx context.Context) {
 
 // reload changes nothing if it returns an error.
 func (h *hostServices) reload(c *config.Node) error {
-	if err := errors.Join(rolehook.Check(c), c.CheckNotifyFiles()); err != nil {
+	if err := errors.Join(rolehook.Check(c), c.CheckNotifyFiles(), c.CheckAgeIdentity()); err != nil {
 		return err
 	}
 	if err := h.certs.Reload(c); err != nil {

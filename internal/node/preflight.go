@@ -136,12 +136,12 @@ func CheckArchiveAccess(ctx context.Context, c *config.Node) error {
 	return fmt.Errorf("from_archive: %w", err)
 }
 
-// CheckHostServices reports errors in postgres.tls, hooks and notify. They do not keep an agent from starting.
+// CheckHostServices reports errors in postgres.tls, hooks, notify and the age identity. They do not keep an agent from starting.
 func CheckHostServices(c *config.Node) error {
 	if _, err := certwatch.LoadServerCertificate(c); err != nil {
 		return c.At("postgres.tls", err)
 	}
-	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles())
+	return errors.Join(rolehook.Check(c), c.CheckNotifyFiles(), c.CheckAgeIdentity())
 }
 
 // CheckReach refuses an own address that only this host can reach, where other members

@@ -13,12 +13,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
@@ -168,7 +168,7 @@ func (b rollbackCmd) nameWasReused(ctx context.Context, to api.Position) bool {
 func (b rollbackCmd) locate(ctx context.Context) (q api.RollbackRequest, err error) {
 	q = api.RollbackRequest{Op: api.RollbackLocate, Target: b.target.Target, Timeline: b.target.Timeline, Backup: b.target.Backup}
 	if b.ageIdentityFile != "" {
-		if q.AgeIdentity, err = archive.ReadAgeIdentity(b.ageIdentityFile); err != nil {
+		if q.AgeIdentity, err = bucket.ReadAgeIdentity(b.ageIdentityFile); err != nil {
 			return q, command.WithCode(command.ExitUsage, err)
 		}
 	}

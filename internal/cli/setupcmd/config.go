@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os/exec"
 	"slices"
 	"strings"
@@ -90,7 +91,7 @@ func newConfigCheckCmd(env command.Env) *cobra.Command {
 	return cmd
 }
 
-// checkFiles looks for the programs and the password file, without which the agent does not start.
+// checkFiles looks for the programs, the password file and the private key that c names.
 func (r *ConfigCheck) checkFiles(c *config.Node) error {
 	if hook := c.Hooks.OnRoleChange; len(hook) > 0 {
 		if _, err := exec.LookPath(hook[0]); err != nil {
@@ -100,7 +101,12 @@ func (r *ConfigCheck) checkFiles(c *config.Node) error {
 	if err := c.CheckNotifyFiles(); err != nil {
 		return fmt.Errorf("%w\nIf the file is for another host or user, run this command there", err)
 	}
-	return nil
+	err := c.CheckAgeIdentity()
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) { // node.yaml may be for another host or user
+		r.Complete, r.Notes = false, append(r.Notes, "archive.age_identity_file cannot be read here. If the member cannot read it either, it archives nothing.")
+		return nil
+	}
+	return err
 }
 
 // checkSettings asks PostgreSQL about postgres.settings. complete says that it accepted all of them.

@@ -19,7 +19,6 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/spf13/cobra"
 
-	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
@@ -59,7 +58,7 @@ func (f *sqliteFlags) registerIdentity(cmd *cobra.Command) {
 func (f *sqliteFlags) keys() (keys replica.Keys, err error) {
 	keys = f.Keys
 	if f.identityFile != "" {
-		keys.Identities, err = archive.ReadAgeIdentity(f.identityFile)
+		keys.Identities, err = bucket.ReadAgeIdentity(f.identityFile)
 	}
 	return keys, err
 }

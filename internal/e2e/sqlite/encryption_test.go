@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
@@ -69,6 +70,9 @@ func TestEncryptedReplica(t *testing.T) {
 	b.run(1, "give the private key", "status", s.url)
 	b.run(1, "give the private key", "run", b.db, s.url, "--exec", "true")
 	b.run(1, "no key in the age identity file", "follow", s.url, b.db, strangerIdentity)
+	if code, _, stderr := b.try("restore", s.url, b.db, "--age-identity-file", key.String()); code != 1 || strings.Contains(stderr, key.String()) {
+		t.Errorf("a key in place of its file: exit %d, %s", code, stderr)
+	}
 
 	plain := s.host().insert("b")
 	plain.run(0, "", "replicate", plain.db, s.url+"2", "--exec", "true")
@@ -105,6 +109,36 @@ func TestChangeToAPostQuantumKey(t *testing.T) {
 	s.requireEncrypted(old, "Qx7Zp2Kw9Vb4") // for a host that has only the old key yet
 	a.insert("c").once(0, "", identity, "--age-recipient", next.Recipient().String())
 	s.restored(identity).has("a b c ")
+}
+
+func TestRestoreToATimeNamesTheMissingKey(t *testing.T) {
+	s := onDirectory(t)
+	oldIdentity, old := s.ageKey()
+	nextIdentity, next := s.ageKey()
+	both := filepath.Join(s.TempDir(), "keys.txt")
+	s.check(os.WriteFile(both, []byte(old.String()+"\n"+next.String()+"\n"), 0o600))
+	s.host().insert("a").once(0, "", oldIdentity)
+	then := time.Now().Format(time.RFC3339Nano)
+	s.host().insert("b").once(0, "", "--force", "--age-identity-file", both, "--age-recipient", next.Recipient().String())
+	s.restored(nextIdentity).has("b ")
+	c := s.host()
+	c.run(1, "no key in the age identity file opens epoch 1", "restore", s.url, c.db, nextIdentity, "--to-time", then)
+}
+
+func TestVerifyReadsOtherFiles(t *testing.T) {
+	s := onDirectory(t)
+	a := s.host().insert("a")
+	s.check(os.WriteFile(filepath.Join(filepath.Dir(a.db), "upload.pdf"), []byte("contents"), 0o600))
+	a.run(0, "", "replicate", filepath.Dir(a.db), s.url, "--exec", "true")
+	a.run(3, `"restorable": true`, "status", s.url, "--verify", "--json") // the primary has stopped
+	objects, _ := filepath.Glob(filepath.Join(s.dir, "contents/*/*"))
+	if len(objects) != 1 {
+		t.Fatalf("the bucket has %q", objects)
+	}
+	s.check(os.WriteFile(objects[0], []byte("CONTENTS"), 0o600))
+	a.run(3, `such as "upload.pdf"`, "status", s.url, "--verify")
+	s.check(os.Remove(objects[0]))
+	a.run(3, `"restorable": false`, "status", s.url, "--verify", "--json")
 }
 
 func TestEncryptionCoversOtherFiles(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync/atomic"
 
 	"filippo.io/age"
@@ -13,37 +12,6 @@ import (
 
 // ErrUndecryptable means that an object was read, and is damaged or was encrypted for another key.
 var ErrUndecryptable = errors.New("damaged, or encrypted for a key that the age identity file lacks")
-
-// ParseRecipients parses age public keys, and checks that a file can be encrypted for all of them.
-// Its errors quote no key, because it may be a private one.
-func ParseRecipients(keys []string) (all []age.Recipient, err error) {
-	for _, key := range keys {
-		parsed, err := age.ParseRecipients(strings.NewReader(key)) //nolint:staticcheck // users' classic keys stay valid
-		if err != nil {
-			return nil, errors.New("use the public key (age1...) that age-keygen prints")
-		}
-		all = append(all, parsed...)
-	}
-	if len(OfFirstKind(all)) < len(all) {
-		return nil, errors.New("age cannot mix post-quantum keys (age1pq1...) with classic ones; use keys of one kind, which `age-keygen -pq=true` or `-pq=false` makes")
-	}
-	return all, nil
-}
-
-// OfFirstKind returns the recipients that age can combine with the first one: the post-quantum or the classic ones.
-func OfFirstKind(recipients []age.Recipient) (same []age.Recipient) {
-	for _, r := range recipients {
-		if isPostQuantum(r) == isPostQuantum(recipients[0]) {
-			same = append(same, r)
-		}
-	}
-	return same
-}
-
-func isPostQuantum(r age.Recipient) bool {
-	_, isHybrid := r.(*age.HybridRecipient)
-	return isHybrid
-}
 
 // Encrypt returns b with age encryption for every key but those for which isPlain reports true.
 // Listings show the sizes of the stored objects, which are a little larger than their contents.

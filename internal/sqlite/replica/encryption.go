@@ -89,8 +89,8 @@ func (r *Replica) checkKeys(e *Epoch) error {
 	case e.KeyCheck == nil:
 	case !r.Encrypted():
 		return fmt.Errorf("%w: %s is encrypted; give the private key with --age-identity-file", ErrKey, r.URL())
-	case !r.keys.opens(e.KeyCheck):
-		return fmt.Errorf("%w: %s is encrypted, and no key in the age identity file opens epoch %d", ErrKey, r.URL(), e.Number)
+	case !r.root.keys.opens(e.KeyCheck):
+		return fmt.Errorf("%w: %s is encrypted, and no key in the age identity file opens epoch %d; add the key with which that epoch began", ErrKey, r.URL(), e.Number)
 	}
 	return nil
 }

@@ -149,6 +149,12 @@ func (r *Replica) Resolve(ctx context.Context, e *Epoch, at time.Time) (Point, e
 		if err != nil || p.TXID > 0 {
 			return p, err
 		}
+		coversTime := !at.IsZero() && !at.Before(e.Started)
+		if coversTime && e.KeyCheck != nil {
+			if err := r.checkKeys(e); err != nil { // its files would count as damaged
+				return Point{}, err
+			}
+		}
 		if e.Parent == nil {
 			break
 		}
