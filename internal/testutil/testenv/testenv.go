@@ -3,9 +3,7 @@
 package testenv
 
 import (
-	"net"
 	"os"
-	"strconv"
 	"sync"
 	"testing"
 
@@ -40,14 +38,26 @@ func Port(t testing.TB) int {
 		if ports.next == endPort {
 			ports.next = firstPort
 		}
-		var c net.ListenConfig
-		if l, err := c.Listen(t.Context(), "tcp", "127.0.0.1:"+strconv.Itoa(port)); err == nil {
-			_ = l.Close()
+		if canBind(port) {
 			return port
 		}
 	}
 	t.Fatalf("no port from %d to %d is free", firstPort, endPort-1)
 	return 0
+}
+
+// canBind does not listen, because a child that starts meanwhile would keep the port taken until its exec.
+func canBind(port int) bool {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = unix.Close(fd) }()
+	unix.CloseOnExec(fd)
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+		return false
+	}
+	return unix.Bind(fd, &unix.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}) == nil
 }
 
 // memory is what a test may need in /dev/shm, which is small in some containers.
