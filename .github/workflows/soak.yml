@@ -20,6 +20,8 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v6
         with: {go-version: "1.27", check-latest: true} # the newest patch release
+      - uses: actions/setup-node@v6 # for the tests of node-postgres
+        with: {node-version: "26"}
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - uses: actions/cache/restore@v4
