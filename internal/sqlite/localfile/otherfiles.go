@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"time"
 
@@ -176,6 +177,21 @@ func readJournalInto(ctx context.Context, j filetree.Journal, catalog string) er
 		return fmt.Errorf("read the list of files: %w", err)
 	}
 	return j.Add(rows)
+}
+
+// DownloadJournal reads the journal of a directory's replica. It needs no state directory, only a temporary file.
+func DownloadJournal(ctx context.Context, r *replica.Replica, p replica.Position) (filetree.Journal, error) {
+	file, err := os.CreateTemp("", "holdfast-catalog-")
+	if err != nil {
+		return nil, fmt.Errorf("create a file for the catalog: %w", err)
+	}
+	defer func() { _ = os.Remove(file.Name()) }()
+	defer file.Close()
+	if err := r.Restore(ctx, p, dbfile.NewImage(file), func(error) {}); err != nil { // Replica.Status reports damage
+		return nil, fmt.Errorf("download the catalog: %w", err)
+	}
+	j := filetree.Journal{}
+	return j, readJournalInto(ctx, j, file.Name())
 }
 
 // alignJournal adds the files that rows may refer to, if compaction has left a database only at another time than its entry's.
