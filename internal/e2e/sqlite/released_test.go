@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
@@ -22,7 +23,7 @@ func TestRecordFiles(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	record := func(name string, primary, standby *host) {
-		stored := regexp.MustCompile(`^app\.db(-wal)?$|\.(json|ltx)$`).MatchString
+		stored := regexp.MustCompile(`^app\.db(-wal)?$|\.(json|ltx)$|/commits/\d+$`).MatchString
 		released.RecordDir(t, name+"/bucket", s.dir, func(string) bool { return true })
 		released.RecordDir(t, name+"/primary", filepath.Dir(primary.db), stored)
 		released.RecordDir(t, name+"/standby", filepath.Dir(standby.db), stored)
@@ -62,7 +63,7 @@ func TestRecordDirectory(t *testing.T) {
 	})
 	standby.kill()
 	primary.kill()
-	stored := regexp.MustCompile(`\.(db|db-wal|json|ltx)$`).MatchString
+	stored := regexp.MustCompile(`\.(db|db-wal|json|ltx)$|/commits/\d+$`).MatchString
 	released.RecordDir(t, "sqlite-directory/bucket", f.dir, func(string) bool { return true })
 	released.RecordDir(t, "sqlite-directory/primary", f.path(primary), stored)
 	released.RecordDir(t, "sqlite-directory/standby", f.path(standby), stored)
@@ -123,6 +124,10 @@ func TestReleasedFiles(t *testing.T) {
 	for _, r := range released.With(t, "sqlite") {
 		for _, first := range []string{"primary", "standby"} {
 			t.Run(string(r)+"/"+first, func(t *testing.T) {
+				beat := released.Decode[replica.Heartbeat](t, r.Read(t, "sqlite/bucket/holdfast/heartbeats/0000000002.json"))
+				if first == "standby" && beat.LeftWritable { // the standby then waits as it does after a crash
+					testenv.SkipUnlessLong(t)
+				}
 				s := onDirectory(t)
 				a, b := s.restoreHosts(r.Copy(t, "sqlite"))
 				s.restored().has("a b c ")

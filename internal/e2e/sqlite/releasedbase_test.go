@@ -26,7 +26,7 @@ func TestRecordBase(t *testing.T) {
 	primary.insert("c").stop()
 	s.check(os.Remove(obstacle))
 
-	stored := regexp.MustCompile(`^app\.db(-wal)?$|\.(json|ltx)$`).MatchString
+	stored := regexp.MustCompile(`^app\.db(-wal)?$|\.(json|ltx)$|/commits/\d+$`).MatchString
 	released.RecordDir(t, "sqlite-base/bucket", s.dir, func(string) bool { return true })
 	released.RecordDir(t, "sqlite-base/primary", filepath.Dir(primary.db), stored)
 	released.RecordDir(t, "sqlite-base/standby", filepath.Dir(former.db), stored)

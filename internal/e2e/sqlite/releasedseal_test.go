@@ -35,7 +35,7 @@ func TestRecordSeal(t *testing.T) {
 	standby.stop()
 
 	// Without Litestream's local files, only epoch-end.json says which upload the primary's file equals.
-	stored := regexp.MustCompile(`^app\.db(-wal)?$|\.json$`).MatchString
+	stored := regexp.MustCompile(`^app\.db(-wal)?$|\.json$|/commits/\d+$`).MatchString
 	released.RecordDir(t, "sqlite-seal/bucket", s.dir, func(string) bool { return true })
 	released.RecordDir(t, "sqlite-seal/primary", filepath.Dir(primary.db), stored)
 	released.RecordDir(t, "sqlite-seal/standby", filepath.Dir(standby.db), stored)

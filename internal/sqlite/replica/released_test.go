@@ -20,7 +20,7 @@ func TestReleasedLease(t *testing.T) {
 		if h.Newest != e || e.Number != 2 || e.Parent == nil || e.Parent.Epoch != 1 || e.Started.IsZero() || e.Node == "" || e.Instance == "" {
 			t.Fatalf("current epoch %+v, newest %+v", e, h.Newest)
 		}
-		if b := must(r.Heartbeat(ctx, e)); b.State != Running || Seconds(b.FenceAfter) != 5*time.Second || !b.Renewal || !b.Supervised || b.ID == "" || b.Complete {
+		if b := must(r.Heartbeat(ctx, e)); b.State != Running || b.Lease() != 5*time.Second || !b.Renewal || !b.Supervised || b.ID == "" || b.Complete {
 			t.Errorf("the lease is %+v", b)
 		}
 		if b := must(r.Heartbeat(ctx, must(r.Epoch(ctx, 1)))); b.State != Stopped || !b.Complete || !b.Waiting || b.TXID != e.Parent.TXID {
@@ -37,7 +37,8 @@ func TestReleasedLease(t *testing.T) {
 	})
 }
 
-// The primary of a directory and its standby ran with promises and notifications, and were killed.
+// The primary of a directory and its standby ran with notifications, and were killed. Up to 1.0 they
+// gave promises, and since 1.1 they have a link.
 func TestReleasedDirectoryRecords(t *testing.T) {
 	const dir = "sqlite-directory/bucket/"
 	released.EachWith(t, "sqlite-directory", func(t *testing.T, release released.Release) {
@@ -50,11 +51,17 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 		released.Decode[Epoch](t, release.Read(t, dir+epochKey(1)))
 		released.Decode[Heartbeat](t, release.Read(t, dir+heartbeatKey(1)))
 		beat := must(r.Heartbeat(ctx, e))
-		if len(beat.Streams) != 2 || beat.Promises == nil || beat.Lease() == 0 {
+		if len(beat.Streams) != 2 || beat.Lease() == 0 {
 			t.Fatalf("heartbeat %+v", beat)
 		}
 
-		roster := beat.Promises.Roster
+		namesStandby := func(report Report) bool {
+			if release.Before(released.V1_1) {
+				return beat.Promises != nil && slices.Contains(beat.Promises.Roster, report.Node+"@"+report.Address)
+			}
+			standby := must(r.Standby(ctx, e))
+			return standby.Current && standby.Node == report.Node && beat.Link != nil && beat.Link.Standby.Log == standby.Log
+		}
 		reports := must(r.Reports(ctx, must(r.Nodes(ctx))))
 		notifiers := must(r.Notifiers(ctx, must(r.NotifierNodes(ctx))))
 		if len(reports) != 2 || len(notifiers) != 2 {
@@ -65,8 +72,8 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 			if report.Node == e.Node {
 				continue
 			}
-			if report.Role != RoleStandby || !report.Automatic || report.Epoch != 1 || !slices.Contains(roster, report.Node+"@"+report.Address) {
-				t.Errorf("the standby reports %+v, and the roster is %q", report, roster)
+			if report.Role != RoleStandby || !report.Automatic || report.Epoch != 1 || !namesStandby(report) {
+				t.Errorf("the standby reports %+v, and the heartbeat is %+v", report, beat)
 			}
 		}
 		for _, n := range notifiers {

@@ -54,7 +54,7 @@ func RecordDir(t testing.TB, name, dir string, keep func(path string) bool) {
 			return err
 		}
 		data, err := os.ReadFile(filepath.Join(dir, p))
-		if base := path.Base(p); base == "raft.db" || base == "promise" || base == "app.db" && len(data) > 1<<20 {
+		if isMostlyEmpty(p, len(data)) {
 			p += packed
 		}
 		Record(t, path.Join(name, p), data)
@@ -63,4 +63,11 @@ func RecordDir(t testing.TB, name, dir string, keep func(path string) bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// isMostlyEmpty reports whether a file is preallocated, or is a database with ballast.
+func isMostlyEmpty(file string, size int) bool {
+	base := path.Base(file)
+	isLogSegment := path.Base(path.Dir(file)) == "commits" && path.Ext(base) == ""
+	return base == "raft.db" || base == "promise" || isLogSegment || base == "app.db" && size > 1<<20
 }

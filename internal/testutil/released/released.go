@@ -27,10 +27,12 @@ const (
 	Fifth  Release = "f7e337f"
 	// V1 is 1.0, the oldest release whose programs run beside today's.
 	V1 Release = "9807386d"
+	// V1_1 is 1.1.
+	V1_1 Release = "3182f497"
 )
 
 // all lists the releases, oldest first.
-var all = []Release{First, Second, "17a95f6", "117dbc9a", Fifth, V1}
+var all = []Release{First, Second, "17a95f6", "117dbc9a", Fifth, V1, V1_1}
 
 // Before reports whether r is older than other.
 func (r Release) Before(other Release) bool { return slices.Index(all, r) < slices.Index(all, other) }

@@ -47,7 +47,11 @@ func TestReleasedStates(t *testing.T) {
 			released.Decode[State](t, document)
 			s, err := decodeState(document)
 			phases = append(phases, s.Phase)
-			if err != nil || s.Cluster != "test" || s.Database != "shop" || s.Identity == "" || s.Phase.Active() != (s.Source.Password != "") {
+			hasPassword := s.Source.Password != ""
+			if !r.Before(released.V1_1) {
+				hasPassword = s.Sealed != nil && s.Sealed.Key != "" && len(s.Sealed.Data) > 0
+			}
+			if err != nil || s.Cluster != "test" || s.Database != "shop" || s.Identity == "" || s.Phase.Active() != hasPassword {
 				t.Errorf("cannot resume from %s: %v", document, err)
 			}
 			if s.Name() != "holdfast_import_"+s.ID || s.ID == "" {
