@@ -98,6 +98,7 @@ deps-long: deps-test .tools/garage/bin/garage .tools/nfpm-$(NFPM_VERSION)
 	@scripts/majors
 	@scripts/deps long
 	@scripts/deps drivers
+	@scripts/deps sqlite-drivers
 	@scripts/deps ceph
 	@[ "$$(id -u)" != 0 ] || { scripts/debian-host && scripts/debian-docker; }
 	@[ "$$(id -u)" != 0 ] || scripts/peers

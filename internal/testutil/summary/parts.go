@@ -96,6 +96,7 @@ var parts = map[string]part{
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
 			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
+		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
 		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
 			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
 		{"who may take over", in("e2e/sqlite", `StandbyThatWasGivenUpNeedsConsent/killed SpareReplacesTheStandby PrimaryThatLostItsTailWaitsForTheStandby
