@@ -12,7 +12,7 @@ import (
 var sqliteLayers = [][]string{
 	{"errkind", "routine", "ltxfile", "gate"},
 	{"dbfile", "replica", "guard"},
-	{"failover", "plan", "layout", "health", "commitlog", "link"},
+	{"failover", "plan", "layout", "health", "commitlog", "link", "bypass"},
 	{"statedir", "child", "application", "stream", "filetree"},
 	{"localfile", "litestream", "alerts", "capture", "guest"},
 	{"host"},

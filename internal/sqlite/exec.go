@@ -109,6 +109,8 @@ func connectExec(ctx context.Context, path string) (net.Conn, error) {
 	switch {
 	case stopped, isDisconnect(err), status == http.StatusConflict:
 		return nil, ErrNotPrimary
+	case status == http.StatusNotFound:
+		return nil, errkind.Refuse("the running holdfast is another release than this program, so the command's commits could not wait for a standby: restart holdfast")
 	case err != nil:
 		return nil, explainControl(path, err)
 	}

@@ -69,15 +69,8 @@ func (w realWriter) Capture() stream.Source { return realSource{w.Writer.Capture
 
 // pass stands for a write that the kernel holds at the gate. A simulated commit passes it afterwards, because a lock would stop the clock.
 func (w realWriter) pass(path string, offset int64, data []byte) bool {
-	return w.p.Admit(gate.Write{
-		Offset: offset, Size: simPageSize,
-		File: func() (gate.FileID, error) {
-			id, _ := gate.IdentifyFile(path) // a new file has none yet
-			return id, nil
-		},
-		Path: func() (string, error) { return path, nil },
-		Data: func() ([]byte, error) { return data, nil },
-	})
+	id, _ := gate.IdentifyFile(path) // a new file has none yet
+	return w.p.Admit(gate.Write{File: id, Path: path, Offset: offset, Data: data})
 }
 
 func (d realDisk) OpenWriter(ctx context.Context, p *primary.Primary) (primary.Writer, error) {

@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -313,6 +315,70 @@ func TestRebootedPrimaryGoesOnWithConsent(t *testing.T) {
 	})
 }
 
+// misread returns once the bucket has an upload that lacks its last commit.
+func (w *world) misread(primary *simHost) {
+	w.do(func() { primary.misreads = 1 })
+	for stored := false; !stored; time.Sleep(time.Millisecond) {
+		w.do(func() {
+			b := primary.boot
+			stored = primary.misreads == 0 && w.objects[b.node.Replica.Increment(b.pending.at).Key] != nil
+		})
+	}
+}
+
+func TestStandbyThatDisagreesWithTheBucketRestoresASnapshot(t *testing.T) {
+	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		current, epoch := w.synchronous(primary), primary.current().CurrentHealth().Epoch
+		w.misread(primary)
+		if gap := w.longestGap(20 * time.Second); gap > time.Second {
+			t.Errorf("seed %d: no commit for %s", seed, gap)
+		}
+		if h := primary.current().CurrentHealth(); h.Epoch != epoch+1 || !h.FailoverReady {
+			t.Fatalf("seed %d: the primary of epoch %d now has %+v", seed, epoch, h)
+		}
+		if receiver := current.current().Receiver; receiver.State().Dispute == nil && !layout.Exists(receiver.Dir+"."+stream.DisputedLabel) {
+			t.Errorf("seed %d: the standby has not kept its log", seed)
+		}
+		primary.powerOff()
+		time.Sleep(10 * time.Second)
+		w.only(t, seed)
+		w.requireStarts(t, seed, 2)
+	})
+}
+
+// A promotion that finds the difference claims one epoch, and then waits for a person.
+func TestUnusableLogNeedsAPerson(t *testing.T) {
+	each(t, seeds(6, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		current := w.synchronous(primary)
+		w.misread(primary)
+		primary.powerOff()
+		time.Sleep(5 * time.Minute)
+		w.requireStarts(t, seed, 1)
+		var claims int
+		w.do(func() {
+			claims = len(slices.DeleteFunc(slices.Clone(w.keys), func(key string) bool { return !strings.HasPrefix(key, "holdfast/epochs/") }))
+		})
+		if claims > len(w.hosts) { // the first epoch, and one for each standby
+			t.Errorf("seed %d: %d epochs were claimed", seed, claims)
+		}
+		if reply := current.promote(false); !reply.Refused || !strings.Contains(reply.Error, "differ in page 1") || !strings.Contains(reply.Error, "--allow-data-loss") {
+			t.Errorf("seed %d: promote says %+v", seed, reply)
+		}
+		if seed/2%2 == 0 { // the old primary goes on from its file, with consent if that has lost commits
+			primary.powerOn()
+			time.Sleep(20 * time.Second)
+			if len(w.writers()) == 0 && primary.giveUp().Error != "" || w.only(t, seed) != primary {
+				t.Errorf("seed %d: the old primary does not lead", seed)
+			}
+			return
+		}
+		reply := current.giveUp()
+		if p := reply.Promotion; reply.Error != "" || p.Lossless || p.Synchronous || !layout.Exists(p.KeptLog) || w.only(t, seed) != current {
+			t.Errorf("seed %d: %+v", seed, reply)
+		}
+	})
+}
+
 // hazards are the sequences that break a simpler rule. Each names the bug that it must expose.
 var hazards = map[mutation.Mutation]func(w *world, primary, current *simHost){
 	// One standby claims while the primary goes on through another.
@@ -396,6 +462,14 @@ var hazards = map[mutation.Mutation]func(w *world, primary, current *simHost){
 		time.Sleep(5 * time.Second)
 		route(stall, primary)
 		current.giveUp()
+	},
+	// Litestream misreads the WAL, and the primary fails just after that upload.
+	mutation.UnverifiedLogIsApplied: func(w *world, primary, _ *simHost) {
+		w.misread(primary)
+		w.do(func() { primary.boot.unsynced = 0 })
+		primary.powerOff()
+		time.Sleep(20 * time.Second)
+		primary.powerOn()
 	},
 	// The standby claims while the primary records that it goes on alone.
 	mutation.StandbyIsGivenUpUnlisted: func(w *world, primary, _ *simHost) {

@@ -68,8 +68,10 @@ type files struct {
 	exists   bool
 	db       image
 	wal      dbfile.WALPosition
-	unsynced int              // commits since the last fsync
-	staged   replica.Position // Litestream's last local file
+	frames   map[dbfile.WALPosition]image // the file at each position
+	upload   dbfile.WALPosition           // of the last one that a standby has applied
+	unsynced int                          // commits since the last fsync
+	staged   replica.Position             // Litestream's last local file
 	stagedAt dbfile.WALPosition
 	pending  stagedUpload
 	sealed   bool
@@ -253,13 +255,37 @@ func (g simGuard) Permit(t guard.Terms) {
 	})
 }
 
-func (b *boot) download(ctx context.Context, p replica.Position) (content image, err error) {
+func (b *boot) download(ctx context.Context, p replica.Position) (content image, at dbfile.WALPosition, err error) {
 	err = b.node.Replica.Download(ctx, b.node.Replica.Increment(p).Key, func(body io.Reader) error {
 		data, err := io.ReadAll(body)
-		b.do(func() { content = b.uploads[binary.BigEndian.Uint32(data[ltx.HeaderSize:])] })
+		if err != nil {
+			return err
+		}
+		var h ltx.Header
+		err = h.UnmarshalBinary(data[:ltx.HeaderSize])
+		b.do(func() { content, at = b.imageIn(data[ltx.HeaderSize:]), dbfile.PositionOf(h) })
 		return err
 	})
-	return content, err
+	return content, at, err
+}
+
+// pageOf returns the one page of a file, which names its image. The caller holds world.mu.
+func (w *world) pageOf(db image) []byte {
+	if _, known := w.imageIDs[db]; !known {
+		w.imageIDs[db], w.images = uint32(len(w.images)), append(w.images, db)
+	}
+	return binary.BigEndian.AppendUint64(nil, uint64(w.imageIDs[db]))
+}
+
+func (w *world) imageIn(page []byte) image { return w.images[binary.BigEndian.Uint64(page)] }
+
+// writeFrame ends a commit of the file. The caller holds world.mu.
+func (b *boot) writeFrame() {
+	if b.frames == nil {
+		b.frames = map[dbfile.WALPosition]image{}
+	}
+	b.wal.Frames++
+	b.frames[b.wal] = b.db
 }
 
 type simDisk struct{ *boot }
@@ -290,7 +316,7 @@ func (d simDisk) Inspect(_ context.Context, e *plan.Evidence) error {
 }
 
 func (d simDisk) RequireEqual(ctx context.Context, p replica.Point) error {
-	want, err := d.download(ctx, p.Position)
+	want, _, err := d.download(ctx, p.Position)
 	d.do(func() {
 		if p.TXID == 0 || err == nil && want != d.db {
 			err = errkind.Refuse("the file differs from the replica")
@@ -355,7 +381,7 @@ func (c simCopy) Restore(ctx context.Context, database string, p replica.Point) 
 }
 
 func (c simCopy) update(ctx context.Context, database string, at replica.Position) error {
-	content, err := c.download(ctx, at)
+	content, wal, err := c.download(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -364,7 +390,7 @@ func (c simCopy) update(ctx context.Context, database string, at replica.Positio
 			c.violate("%s overwrites a file that accepts writes", c.name)
 		}
 		c.exists, c.sealed, c.db, c.wal, c.unsynced = true, true, content, dbfile.WALPosition{}, 0
-		c.staged, c.end = replica.Position{}, replica.Position{}
+		c.staged, c.end, c.upload = replica.Position{}, replica.Position{}, wal
 	})
 	return c.s.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: database, Position: at})
 }
@@ -424,7 +450,7 @@ func (w simWriter) mark(e *replica.Epoch) {
 			w.violate("%s marks a sealed file", w.name)
 		}
 		w.db.marker, w.unsynced = dbfile.Marker{Database: e.Database, Epoch: e.Number, Revision: w.db.marker.Revision + 1}, 0
-		w.wal.Frames++
+		w.writeFrame()
 	})
 }
 
@@ -544,8 +570,12 @@ func (b *boot) stage(uploaded uint64) stagedUpload {
 		Version: ltx.Version, PageSize: pageSize, Commit: 1, MinTXID: ltx.TXID(b.staged.TXID), MaxTXID: ltx.TXID(b.staged.TXID), Timestamp: time.Now().UnixMilli(),
 		WALOffset: 32, WALSize: b.wal.Frames * (pageSize + 24), WALSalt1: uint32(b.wal.Salt >> 32), WALSalt2: uint32(b.wal.Salt),
 	}).MarshalBinary()
-	b.pending = stagedUpload{b.staged, b.db.head, binary.BigEndian.AppendUint32(header, uint32(len(b.uploads)))}
-	b.uploads = append(b.uploads, b.db)
+	read := b.db
+	if b.misreads > 0 && read.head != nil {
+		b.misreads--
+		read.head = read.head.parent
+	}
+	b.pending = stagedUpload{b.staged, read.head, append(header, b.pageOf(read)...)}
 	return b.pending
 }
 
@@ -586,7 +616,7 @@ func (w *world) nextNumber() int {
 func (b *boot) add(c *commit) {
 	b.db.head = c
 	b.commits, b.unsynced = append(b.commits, c), b.unsynced+1
-	b.wal.Frames++
+	b.writeFrame()
 }
 
 // Spawn checks that the file has every commit that was replicated, confirmed or acknowledged.

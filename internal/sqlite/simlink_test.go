@@ -3,7 +3,6 @@ package sqlite
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"net"
@@ -144,6 +143,7 @@ type simSource struct {
 	sent    dbfile.WALPosition
 	offered *commit // the last record is of a commit that the file does not have yet
 	offerAt uint64
+	sums    map[dbfile.WALPosition]dbfile.WALChecksum // of the frames that were sent
 }
 
 func (w simWriter) Capture() stream.Source {
@@ -162,8 +162,12 @@ func (s *simSource) Begin(session *stream.Session) (err error) {
 			err = errors.New("a commit is under way")
 			return
 		}
-		s.session, s.sent, s.offered = session, s.wal, nil
+		s.session, s.sent, s.offered, s.sums = session, s.wal, nil, map[dbfile.WALPosition]dbfile.WALChecksum{}
 	})
+	if err == nil {
+		start := dbfile.Change{From: s.sent, To: s.sent, Pages: 1}
+		_, err = session.Append(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Last: true, Change: start}})
+	}
 	return err
 }
 
@@ -188,18 +192,21 @@ func (s *simSource) catchUp() {
 		_, _ = s.session.Append(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Undo}})
 	}
 	s.offered = nil
-	if wal != s.sent {
-		s.send(db, wal)
-		s.sent = wal
+	for ; wal.Frames > s.sent.Frames; s.sent.Frames++ {
+		s.do(func() { db = s.frames[dbfile.WALPosition{Salt: wal.Salt, Frames: s.sent.Frames + 1}] })
+		s.send(db)
 	}
 }
 
-func (s *simSource) send(db image, to dbfile.WALPosition) uint64 {
-	r := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Last: true, Change: dbfile.Change{From: s.sent, To: to, Pages: 1}}}
-	s.do(func() {
-		r.AddPage(1, binary.BigEndian.AppendUint32(nil, uint32(len(s.uploads))))
-		s.uploads = append(s.uploads, db)
-	})
+// send appends the frame after s.sent.
+func (s *simSource) send(db image) uint64 {
+	frame := dbfile.Frame{Number: 1, Size: 1}
+	s.do(func() { frame.Page = s.pageOf(db) })
+	c := dbfile.Change{From: s.sent, To: dbfile.WALPosition{Salt: s.sent.Salt, Frames: s.sent.Frames + 1}, Pages: 1, Seed: s.sums[s.sent]}
+	c.Sum = c.Seed.Continue(frame, false)
+	s.sums[c.To] = c.Sum
+	r := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Last: true, Change: c}}
+	r.AddFrame(frame)
 	sequence, err := s.session.Append(&r)
 	if err != nil {
 		return failover.Uncovered
@@ -209,14 +216,14 @@ func (s *simSource) send(db image, to dbfile.WALPosition) uint64 {
 
 func (s *simSource) Admit(session *stream.Session, _ gate.Write) bool {
 	unlock := s.lock()
-	if s.session != session {
+	if session == nil || s.session != session {
 		unlock()
 		return true
 	}
 	s.catchUp()
 	var db image
 	s.do(func() { db = image{s.committing, s.db.marker} })
-	s.offered, s.offerAt = db.head, s.send(db, dbfile.WALPosition{Salt: s.sent.Salt, Frames: s.sent.Frames + 1})
+	s.offered, s.offerAt = db.head, s.send(db)
 	sequence := s.offerAt
 	unlock()
 	return session.Await(sequence)
@@ -311,6 +318,18 @@ func (c simCopy) Missing(_ context.Context, log *commitlog.Contents, end replica
 	return localfile.MissingFromFile(log, end)
 }
 
+func (c simCopy) Uploads() (map[string]commitlog.Upload, error) {
+	var at dbfile.WALPosition
+	var page []byte
+	c.do(func() { at, page = c.upload, c.pageOf(c.db) })
+	sum := func(number uint32) (uint32, error) { return dbfile.PageSum(number, page), nil }
+	return map[string]commitlog.Upload{"": {At: at, Pages: 1, Sum: sum}}, nil
+}
+
+func (simCopy) Rehearse(context.Context, localfile.Tail) error {
+	return errors.New("the simulator has no log of 1.1")
+}
+
 // Replay leaves a file that a standby must restore again, as the shipped one does.
 func (c simCopy) Replay(_ context.Context, tail localfile.Tail) error {
 	if len(tail[""]) == 0 {
@@ -325,6 +344,6 @@ func (c simCopy) Replay(_ context.Context, tail localfile.Tail) error {
 func (simCopy) Resize(uint32, uint32) error { return nil }
 
 func (c simCopy) WritePage(_ uint32, page []byte) error {
-	c.change(func() { c.db = c.uploads[binary.BigEndian.Uint32(page)] })
+	c.change(func() { c.db = c.imageIn(page) })
 	return c.powered.Err()
 }

@@ -51,7 +51,8 @@ type world struct {
 	keys       []string // of objects, sorted
 	hosts      []*simHost
 	starts     []start
-	uploads    []image              // an LTX object names one of these
+	images     []image // an LTX object and a record each name one of these
+	imageIDs   map[image]uint32
 	commits    []*commit            // every one that was acknowledged
 	replicated *commit              // the last one that reached an open epoch, or that its primary counted, while its application ran
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
@@ -97,13 +98,14 @@ type simHost struct {
 	rate float64 // of its clock
 
 	// Guarded by world.mu.
-	network network
-	frozen  time.Time // holdfast is paused until then; the application and the watchdog run
-	full    bool      // its disk
-	peers   network   // its route to the other hosts
-	boots   int
-	disks   int // that were replaced
-	boot    *boot
+	network  network
+	frozen   time.Time // holdfast is paused until then; the application and the watchdog run
+	full     bool      // its disk
+	misreads int       // the number of its next uploads in which Litestream leaves the last commit out
+	peers    network   // its route to the other hosts
+	boots    int
+	disks    int // that were replaced
+	boot     *boot
 }
 
 // setup says how the hosts run.
@@ -121,7 +123,7 @@ type setup struct {
 
 func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	ctx, cancel := context.WithCancel(t.Context())
-	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}}
+	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}, imageIDs: map[image]uint32{}}
 	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
 	w.syncs, w.async, w.apart, w.checksAsync, w.follows, w.logs = s.syncs, s.async, s.apart, s.checksAsync, s.follows, testenv.Memory(t)
 	if s.directory {

@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
@@ -161,9 +162,12 @@ this command stays in the foreground as the primary, and takes the flags of "rep
   holdfast sqlite promote app.db --planned`,
 		Args: command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if request.ApplyLog && !request.AllowDataLoss {
+				return sqliteError(errkind.Invalid("--apply-log may still lose commits: add --allow-data-loss"))
+			}
 			foreground := false // a running standby would ignore these flags
 			cmd.Flags().Visit(func(flag *pflag.Flag) {
-				foreground = foreground || !slices.Contains([]string{"planned", "allow-data-loss", "json", "litestream"}, flag.Name)
+				foreground = foreground || !slices.Contains([]string{"planned", "allow-data-loss", "apply-log", "json", "litestream"}, flag.Name)
 			})
 			if !foreground {
 				if p, err := sqlite.Promote(cmd.Context(), args[0], request); err == nil {
@@ -191,6 +195,7 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 	f.registerService(cmd)
 	cmd.Flags().BoolVar(&request.Planned, "planned", false, "fail unless the old primary hands over every commit")
 	cmd.Flags().BoolVar(&request.AllowDataLoss, "allow-data-loss", false, "give up the commits that this host may lack; power the old primary off first")
+	cmd.Flags().BoolVar(&request.ApplyLog, "apply-log", false, "with --allow-data-loss, apply a commit log of holdfast 1.1 if the result passes an integrity check")
 	cmd.MarkFlagsMutuallyExclusive("planned", "allow-data-loss")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
@@ -204,7 +209,7 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 	case p.Sealed:
 		fmt.Fprintf(w, "Nothing was lost: %s uploaded every commit and sealed its file.\n", host)
 	case p.Synchronous:
-		fmt.Fprintf(w, "Every acknowledged commit of the application on %s was kept. The last commits of other programs may be only in its file.\n", host)
+		fmt.Fprintln(w, termtext.Clean(p.KeptBySynchronous()))
 		if !p.Fenced {
 			fmt.Fprintln(w, "That application can commit nothing more, but may still answer reads: make sure that it is stopped.")
 		}
@@ -217,8 +222,10 @@ func printPromotion(w io.Writer, p sqlite.Promotion) {
 		}
 		fmt.Fprintln(w, "Its database file keeps those commits.")
 	}
-	if loss := p.FileLoss(); loss != "" {
-		fmt.Fprintln(w, termtext.Clean(loss))
+	for _, more := range []string{p.LogFate(), p.FileLoss()} {
+		if more != "" {
+			fmt.Fprintln(w, termtext.Clean(more))
+		}
 	}
 	if p.Silence != "" {
 		fmt.Fprintln(w, termtext.Clean("ALARM "+string(alarm.SQLiteApplication)+": "+p.Silence))

@@ -148,6 +148,11 @@ func (s *Notifications) FoundDamage(cause error) {
 	})
 }
 
+// FoundDisagreement tells that this standby cannot trust its commit log.
+func (s *Notifications) FoundDisagreement(cause error) {
+	s.update(func() { s.notifier.Tell(disagreement(s.Dir.Owner.Host, s.Dir.Owner.Node, time.Now(), cause), true) })
+}
+
 // Interrupted tells of an interruption. Of the brief pauses that a flaky bucket causes, it tells one in crashLoopRepeat.
 func (s *Notifications) Interrupted(i Interruption) {
 	s.update(func() {

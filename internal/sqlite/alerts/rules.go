@@ -62,7 +62,7 @@ func primaryChange(p failover.Promotion, host string) notify.Fault {
 		f.Meaning = "Every commit was kept."
 	case p.Synchronous:
 		f.Severity = alarm.Warning
-		f.Meaning = "Every acknowledged commit of the application was kept. The last commits of other programs, such as a cron job without `holdfast sqlite exec`, may be only in the file on " + p.OldHost + "."
+		f.Meaning = p.KeptBySynchronous()
 		f.Action = "Find out why " + p.OldHost + " failed, and start it again. It rejoins by itself, and keeps its file as DB.old-TIME."
 	case p.Lossless:
 		f.Meaning = p.OldHost + " uploaded every commit before it stopped. Its file was not sealed, so anything written there since is missing."
@@ -75,8 +75,10 @@ func primaryChange(p failover.Promotion, host string) notify.Fault {
 		f.Meaning = "Commits after " + p.Through.UTC().Format("Jan 2 15:04:05 MST") + " may be missing. The old primary's file has them, unless it was deleted."
 		f.Action = "If that file still exists, take what you need from it. The old primary copies it to DB.old-TIME when it rejoins."
 	}
-	if loss := p.FileLoss(); loss != "" {
-		f.Meaning += " " + loss
+	for _, more := range []string{p.LogFate(), p.FileLoss()} {
+		if more != "" {
+			f.Meaning += " " + more
+		}
 	}
 	if !p.Fenced {
 		f.Action = "Make sure that the old primary's application is stopped. " + f.Action
@@ -97,6 +99,15 @@ type Interruption struct {
 	Length  time.Duration // so far
 	Resumed bool
 	Killed  bool
+}
+
+// disagreement is told once an hour, because a lasting cause repeats it in each new epoch.
+func disagreement(host, node string, at time.Time, cause error) notify.Fault {
+	f := notify.NewFault(alarm.SQLiteReplicaDamaged, host, "", fmt.Sprintf("the standby on %s cannot verify its commit log: %v", host, cause))
+	f.Key, f.Event = fmt.Sprint(f.Kind, "/log/", node, "/", at.Truncate(time.Hour).Unix()), true
+	f.Meaning = "The primary's file is not affected, but the standby's log or the latest uploads are wrong. The primary uploads a new snapshot, and no failover is automatic until the standby has restored it."
+	f.Action = "Check that `holdfast sqlite status` says `Failover: ready` again. Report the message as a bug, with the application's SQLite version."
+	return f
 }
 
 func interruption(host string, i Interruption) notify.Fault {

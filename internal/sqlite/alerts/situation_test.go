@@ -31,8 +31,9 @@ func raised(name alarm.Kind) func(*situation) {
 
 func withStandby(automatic, fresh bool, lag float64) func(*situation) {
 	return func(s *situation) {
-		all := []replica.Sighting{{Fresh: fresh, Report: replica.Report{Host: "c", Node: "c", Role: replica.RoleStandby, Automatic: automatic, Lag: lag, Position: replica.Position{Epoch: 1}}}}
-		r := replica.Assess(&replica.Epoch{Number: 1}, replica.Heartbeat{State: replica.Running, FenceAfter: 5, Automatic: true}, all)
+		all := []replica.Sighting{{Fresh: fresh, Report: replica.Report{Host: "c", Node: "c", Role: replica.RoleStandby, Link: replica.LinkVersion, Automatic: automatic, Lag: lag, Position: replica.Position{Epoch: 1}}}}
+		link := &replica.Link{Version: replica.LinkVersion, Lease: 5, Standby: replica.Standby{Node: "c", Current: true}}
+		r := replica.Assess(&replica.Epoch{Number: 1}, replica.Heartbeat{State: replica.Running, Link: link, Automatic: true}, all)
 		s.health.Standbys = health.StandbyView{Known: true, Sightings: all, Reasons: map[string]string{"c": r.Hosts[0].Reason}, Reason: r.Reason, Alarming: r.Alarm}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -33,8 +34,12 @@ type Config struct {
 	// Members returns the names of the databases that the primary has open, and Member the connection to one or nil.
 	Members func() []string
 	Member  func(name string) *dbfile.DB
-	// Ungated is called after another program's commit.
-	Ungated func()
+	// Bypassed is called for each commit of a program that has not waited at the gate. It must not wait.
+	Bypassed func(bypass.Commit)
+	// Unreplicable says why a database in the directory cannot become a member, or is nil.
+	Unreplicable func() error
+	// Cover is told why a database in the directory is not covered, or nil.
+	Cover func(gap error)
 
 	// Tree has the directory's other files, and is nil for a single file.
 	Tree *filetree.Tracker
@@ -55,11 +60,14 @@ type Files struct {
 	reviewed time.Time
 	fed      *stream.Session // that feed sends to
 	feed     *filetree.Feed
+
+	covering  sync.Mutex       // keeps the reports of uncovered in order
+	uncovered map[string]error // by the path whose removal ends each
 }
 
 // New opens nothing yet.
 func New(c Config) *Files {
-	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}}
+	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}, uncovered: map[string]error{}}
 }
 
 // Close must follow that of the stream, and the end of this process's connections to the files. c may be nil.
@@ -114,17 +122,12 @@ func (c *Files) nameOf(path string) (name string, ours bool) {
 	return name, inside && layout.MayBeMember(name)
 }
 
-// Owns reports whether path is one of the databases, or the WAL of one.
-func (c *Files) Owns(path string) bool {
-	name, ours := c.nameOf(strings.TrimSuffix(path, "-wal"))
-	return ours && c.Member(name) != nil
-}
-
-// Gated returns the number of commits that have waited for a standby.
+// Gated returns the number of commits of this process's application that have passed the gate.
 func (c *Files) Gated() uint64 { return c.gated.Load() }
 
 // Begin implements stream.Source.
 func (c *Files) Begin(s *stream.Session) error {
+	c.reviewCoverage()
 	if err := c.beginFeed(s); err != nil {
 		return err
 	}
@@ -177,6 +180,7 @@ func (c *Files) Poll(s *stream.Session) {
 		if gap := c.Tree.Gap(); gap != nil {
 			s.Unprotect(gap)
 		}
+		c.reviewCoverage()
 		for _, name := range c.Members() {
 			c.named(name)
 		}
@@ -213,27 +217,24 @@ func (c *Files) Flush() error {
 
 // Admit implements stream.Source.
 func (c *Files) Admit(s *stream.Session, w gate.Write) bool {
-	if w.Move != nil {
-		return c.admitOpen(s, w.Move.To)
-	}
-	id, err := w.File()
-	if err != nil {
-		return uninspected(s, err)
+	switch {
+	case w.Move != nil:
+		return s == nil || c.admitOpen(s, w.Move.To)
+	case w.Problem != "":
+		return s == nil || unprotect(s, errors.New(w.Problem))
 	}
 	var f *file
-	c.update(func() { f = c.byWAL[id] })
+	c.update(func() { f = c.byWAL[w.File] })
 	if f != nil {
-		return f.admit(s, w, id)
+		return s == nil || f.admit(s, w)
 	}
-	path, err := w.Path()
-	if err != nil {
-		return uninspected(s, err)
-	}
-	database, isWAL := strings.CutSuffix(path, "-wal")
+	database, isWAL := strings.CutSuffix(w.Path, "-wal")
 	switch name, ours := c.nameOf(database); {
-	case ours && isWAL:
-		return c.named(name).admit(s, w, id)
-	case ours && w.Offset == 0:
+	case !ours:
+		return c.admitUncovered(s, w, database)
+	case s != nil && isWAL:
+		return c.named(name).admit(s, w)
+	case s != nil && w.Offset == 0:
 		return c.admitFirstPage(s, w, name)
 	}
 	return true
@@ -250,12 +251,9 @@ func (c *Files) admitOpen(s *stream.Session, path string) bool {
 	return err != nil || s.Await(sequence)
 }
 
-// uninspected lets a write continue only once the bucket no longer calls the standby current.
-func uninspected(s *stream.Session, err error) bool {
-	if errors.Is(err, gate.ErrWithdrawn) {
-		return false
-	}
-	s.Unprotect(err)
+// unprotect lets a write continue only once the bucket no longer calls the standby current.
+func unprotect(s *stream.Session, gap error) bool {
+	s.Unprotect(gap)
 	return s.Await(failover.Uncovered)
 }
 
@@ -264,14 +262,10 @@ func (c *Files) admitFirstPage(s *stream.Session, w gate.Write, name string) boo
 	if db := c.Member(name); db != nil && !isLost(db) { // a checkpoint
 		return true
 	}
-	page, err := w.Data()
-	if err != nil {
-		return uninspected(s, err)
-	}
-	inWALMode, pages, isDatabase := dbfile.FirstPage(page)
+	inWALMode, pages, isDatabase := dbfile.FirstPage(w.Data)
 	var streamed bool
 	c.update(func() { streamed = c.byName[name] != nil })
-	if !isDatabase || inWALMode && (pages <= 1 || streamed) || c.Tree != nil && c.IsBackupWrite(name, page) {
+	if !isDatabase || inWALMode && (pages <= 1 || streamed) || c.Tree != nil && c.IsBackupWrite(name, w.Data) {
 		return true
 	}
 	c.awaitMember(s, name)

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
@@ -32,7 +33,9 @@ import (
 type pair struct {
 	*testing.T
 	dir, path string
+	pageSize  int
 	sender    *stream.Sender
+	files     *Files
 	receiver  *stream.Receiver
 	gated     chan func()            // runs on the thread behind the gate
 	failing   atomic.Bool            // the next commit fails after the standby has it
@@ -43,15 +46,23 @@ type pair struct {
 }
 
 type upload struct {
-	data []byte
-	wal  dbfile.WALPosition
+	data  []byte
+	wal   dbfile.WALPosition
+	pages uint32
 }
 
-// Begin, Page, Finish and Undo make an upload a dbfile.Sink.
-func (u *upload) Begin()      {}
-func (u *upload) Undo() error { return nil }
+func (u upload) describe(pageSize int) commitlog.Upload {
+	return commitlog.Upload{At: u.wal, Pages: u.pages, Sum: func(number uint32) (uint32, error) {
+		return dbfile.PageSum(number, u.data[int(number-1)*pageSize:][:pageSize]), nil
+	}}
+}
 
-func (u *upload) Page(number uint32, page []byte) error {
+// Begin, Frame, Finish and Undo make an upload a dbfile.Sink.
+func (u *upload) Begin(dbfile.Change, dbfile.Origin) {}
+func (u *upload) Undo() error                        { return nil }
+
+func (u *upload) Frame(f dbfile.Frame) error {
+	number, page := f.Number, f.Page
 	end := int(number) * len(page)
 	u.data = append(u.data, make([]byte, max(0, end-len(u.data)))...)
 	copy(u.data[end-len(page):], page)
@@ -59,7 +70,7 @@ func (u *upload) Page(number uint32, page []byte) error {
 }
 
 func (u *upload) Finish(c dbfile.Change) error {
-	u.wal = c.To
+	u.wal, u.pages = c.To, c.Pages
 	return nil
 }
 
@@ -77,7 +88,7 @@ func (noLease) Shorten(time.Duration) {}
 
 // newPair streams one database, or a directory that has it.
 func newPair(t *testing.T, pageSize int, directory bool) *pair {
-	p := &pair{T: t, dir: testenv.Memory(t), gated: make(chan func())}
+	p := &pair{T: t, dir: testenv.Memory(t), pageSize: pageSize, gated: make(chan func())}
 	p.check(os.Mkdir(filepath.Join(p.dir, "storage"), 0o700))
 	p.path = filepath.Join(p.dir, "storage", "app.db")
 	p.check(p.open(p.path).exec(fmt.Sprintf("PRAGMA page_size=%d; PRAGMA journal_mode=WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)", pageSize)))
@@ -89,13 +100,14 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 	p.check(err)
 	p.check(r.WriteReport(t.Context(), replica.Report{Node: "b", Key: "key"}))
 
-	config, name := Config{Root: p.path, Ungated: func() {}}, ""
+	config, name := Config{Root: p.path, Bypassed: func(bypass.Commit) {}, Unreplicable: func() error { return nil }, Cover: func(error) {}}, ""
 	if directory {
 		config.Root, config.Directory, name = filepath.Dir(p.path), true, "app.db"
 	}
 	config.Members = func() []string { return []string{name} }
 	config.Member = func(n string) *dbfile.DB { return map[string]*dbfile.DB{name: db}[n] }
 	files := New(config)
+	p.files = files
 	p.sender = stream.NewSender(stream.Config{
 		Replica: r, Clock: guard.Clock, Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Instance: "a", Lease: noLease{}, Changed: func() {},
 		RequireNoClaim: func(context.Context) error { return nil },
@@ -115,7 +127,7 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 		},
 	}
 	p.receiver.Start(t.Context())
-	p.startGate()
+	p.check(startGate(p.gated, p.admit))
 	t.Cleanup(func() {
 		close(p.gated)
 		p.receiver.Close()
@@ -128,31 +140,27 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 	return p
 }
 
-func (p *pair) startGate() {
-	started := make(chan error, 1)
+// startGate runs each job on a thread behind a gate, until the channel is closed.
+func startGate(jobs <-chan func(), admit gate.Admit) error {
+	started := make(chan error, 2)
 	go func() {
 		started <- gate.Start(func(g *gate.Gate) {
 			defer g.Listener.Close()
 			started <- nil
-			go g.Serve(p.admit)
-			for work := range p.gated {
+			go g.Serve(admit)
+			for work := range jobs {
 				work()
 			}
 		})
 	}()
-	p.check(<-started)
+	return <-started
 }
 
 // admit makes a commit fail on demand, by replacing the descriptors of the WAL with one that only reads.
 func (p *pair) admit(w gate.Write) bool {
-	read := false
-	data := w.Data
-	w.Data = func() ([]byte, error) {
-		read = true
-		return data()
-	}
+	before := p.files.Gated()
 	ok := p.sender.Admit(w)
-	if !read || w.Offset == 0 || !p.failing.Swap(false) {
+	if p.files.Gated() == before || !p.failing.Swap(false) {
 		return ok
 	}
 	readOnly, _ := unix.Open(p.path+"-wal", unix.O_RDONLY, 0)
@@ -241,11 +249,15 @@ func (p *pair) failOver(name string, random *rand.Rand) string {
 	p.check(err)
 	defer log.Close()
 	var all map[string]commitlog.Changes
-	var base upload
-	for n := 1 + random.IntN(len(p.uploads)); all == nil; n++ { // the log refuses those before its first mark
-		base = p.uploads[n-1]
-		all, _ = log.After(replica.Position{Epoch: 1, TXID: uint64(n)})
+	at := replica.Position{Epoch: 1, TXID: uint64(random.IntN(len(p.uploads)))}
+	for all == nil { // the log refuses those before its first mark
+		at.TXID++
+		all, _ = log.After(at)
 	}
+	base := p.uploads[at.TXID-1]
+	checker, err := log.Check()
+	p.check(err)
+	p.check(checker.Compare(at, map[string]commitlog.Upload{"": base.describe(p.pageSize)}))
 	if name == "new.db" {
 		base = upload{}
 	}

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io/fs"
 	"sync/atomic"
+	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -29,9 +31,12 @@ type file struct {
 	session *stream.Session // that the tail's position belongs to
 	failed  bool            // that session lacks a commit
 	record  commitlog.Record
-	last    uint64 // the sequence number of the last finished change
-	foreign bool   // the change has a page that is not holdfast's or Litestream's
-	offered bool   // the write at the gate is the reason for the change
+	last    uint64        // the sequence number of the last finished change
+	origin  dbfile.Origin // of the change in record
+	frames  int           // of that change
+	foreign bool          // it has bypassed the gate, and has a page that is not holdfast's or Litestream's
+	schema  uint32        // the schema cookie in the last first page, or 0
+	read    time.Time     // every commit that other connections could see before this was sent
 }
 
 // progress is what a mark must know about a file.
@@ -57,10 +62,11 @@ func (f *file) begin(s *stream.Session) error {
 	if err := f.open(); err != nil {
 		return err
 	}
-	if err := f.tail.Skip(); err != nil {
+	f.session, f.failed, f.read = s, false, time.Now()
+	if err := f.tail.Skip(f); err != nil {
+		f.session = nil
 		return err
 	}
-	f.session, f.failed = s, false
 	f.progress.Store(&progress{session: s, starting: !f.tail.Started()})
 	return nil
 }
@@ -86,7 +92,7 @@ func (f *file) sendWhole(s *stream.Session) error {
 	if db := f.files.Member(f.name); db != nil && isLost(db) {
 		return dbfile.ErrReplaced
 	}
-	f.session, f.failed = s, false
+	f.session, f.failed, f.read = s, false, time.Now()
 	if layout.FileSize(f.path) > maxWhole {
 		return fmt.Errorf("it is new, and larger than %d MB", maxWhole>>20)
 	}
@@ -98,7 +104,7 @@ func (f *file) sendWhole(s *stream.Session) error {
 
 // settle follows each use of the tail.
 func (f *file) settle(s *stream.Session, err error) {
-	if err != nil && !errors.Is(err, dbfile.ErrReplaced) && !errors.Is(err, gate.ErrWithdrawn) {
+	if err != nil && !errors.Is(err, dbfile.ErrReplaced) {
 		f.failed = true
 		s.Break(fmt.Errorf("read the commits of %s: %w", f.path, err))
 		return
@@ -120,7 +126,9 @@ func (f *file) poll(s *stream.Session, review bool) {
 		return
 	}
 	if f.session == s && !f.failed {
+		began := time.Now()
 		f.settle(s, f.tail.Poll(f))
+		f.read = began
 	}
 	if !review || f.session == s && (f.failed || f.tail.InPlace()) {
 		return
@@ -151,15 +159,11 @@ func (f *file) forget(s *stream.Session) {
 	})
 }
 
-// admit handles a write to the WAL with the given identity.
-func (f *file) admit(s *stream.Session, w gate.Write, wal gate.FileID) bool {
+// admit handles a write to the WAL.
+func (f *file) admit(s *stream.Session, w gate.Write) bool {
 	for {
-		sequence, err := f.offer(s, w, wal)
+		sequence, err := f.offer(s, w)
 		switch {
-		case errors.Is(err, gate.ErrWithdrawn):
-			return false
-		case errors.As(err, new(inspectionError)):
-			return uninspected(s, err)
 		case errors.Is(err, dbfile.ErrReplaced):
 			f.files.awaitMember(s, f.name)
 			continue
@@ -170,19 +174,14 @@ func (f *file) admit(s *stream.Session, w gate.Write, wal gate.FileID) bool {
 			return true
 		}
 		if gap := f.files.Tree.Gap(); gap != nil {
-			return uninspected(s, gap)
+			return unprotect(s, gap)
 		}
 		return s.Await(sequence)
 	}
 }
 
-// inspectionError is a failure to read the page of a write.
-type inspectionError struct{ error }
-
-func (e inspectionError) Unwrap() error { return e.error }
-
 // offer returns the last record of the commit that w ends, or 0 if w need not wait.
-func (f *file) offer(s *stream.Session, w gate.Write, wal gate.FileID) (sequence uint64, err error) {
+func (f *file) offer(s *stream.Session, w gate.Write) (sequence uint64, err error) {
 	f.lock()
 	defer f.unlock()
 	switch {
@@ -190,12 +189,12 @@ func (f *file) offer(s *stream.Session, w gate.Write, wal gate.FileID) (sequence
 		return 0, stream.ErrEnded
 	case f.session == s && f.failed:
 		return 0, dbfile.ErrMissedCommits
-	case f.session == s && f.wal == wal:
+	case f.session == s && f.wal == w.File:
 	case f.session != s && !f.files.hasBegun(s): // the session's first mark covers it
 		return 0, nil
 	default:
 		err = f.sendWhole(s)
-		if err == nil && f.wal != wal {
+		if err == nil && f.wal != w.File {
 			err = errors.New("a program writes to a WAL that was deleted")
 		}
 		f.settle(s, err)
@@ -203,66 +202,68 @@ func (f *file) offer(s *stream.Session, w gate.Write, wal gate.FileID) (sequence
 			return 0, err
 		}
 	}
-	isCommit, err := f.tail.Offer(w.Offset, w.Size, func() ([]byte, error) {
-		page, err := w.Data()
-		if err != nil {
-			return nil, inspectionError{err}
-		}
-		f.offered = true
-		return page, nil
-	}, f)
-	f.offered = false
-	if errors.As(err, new(inspectionError)) {
-		return 0, err
-	}
+	isCommit, err := f.tail.Offer(dbfile.Pending{Offset: w.Offset, Data: w.Data, Completes: w.Completes}, f)
 	f.settle(s, err)
 	if !isCommit {
 		return 0, err
 	}
-	f.files.gated.Add(1)
+	if !w.Relayed {
+		f.files.gated.Add(1)
+	}
 	return f.last, err
 }
 
 // Begin implements dbfile.Sink.
-func (f *file) Begin() {
+func (f *file) Begin(c dbfile.Change, origin dbfile.Origin) {
 	f.progress.Store(&progress{session: f.session, starting: !f.tail.Started(), unsettled: f.session.Sent() + 1})
-	f.record = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true}, File: f.name, Data: f.record.Data[:0]}
-	f.foreign = false
+	f.record = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Change: c}, File: f.name, Data: f.record.Data[:0]}
+	f.origin, f.frames, f.foreign = origin, 0, false
 }
 
-// Page implements dbfile.Sink.
-func (f *file) Page(number uint32, data []byte) error {
+// Frame implements dbfile.Sink.
+func (f *file) Frame(frame dbfile.Frame) error {
 	if len(f.record.Data) >= commitlog.MaxPages {
 		if _, err := f.session.Append(&f.record); err != nil {
 			return err
 		}
 		f.record.First, f.record.Data = false, f.record.Data[:0]
 	}
-	if !f.offered && !f.foreign {
+	if f.origin == dbfile.Bypassed && !f.foreign {
 		db := f.files.Member(f.name)
-		f.foreign = db != nil && !db.IsOwnPage(number)
+		f.foreign = db != nil && !db.IsOwnPage(frame.Number)
 	}
-	f.record.AddPage(number, data)
+	if frame.Number == 1 {
+		f.schema = dbfile.SchemaCookie(frame.Page)
+	}
+	f.frames++
+	f.record.AddFrame(frame)
 	return nil
 }
 
 // Finish implements dbfile.Sink. A commit to a file that was overwritten would corrupt the standby's.
 func (f *file) Finish(c dbfile.Change) (err error) {
-	if db := f.files.Member(f.name); db != nil && db.IsOverwrittenNow() {
+	db := f.files.Member(f.name)
+	if db != nil && db.IsOverwrittenNow() {
 		return dbfile.ErrReplaced
 	}
-	if err := f.files.feedOf(f.session).Await(f.session.BucketAnswers); err != nil {
-		return err
+	if f.origin != dbfile.Start {
+		if err := f.files.feedOf(f.session).Await(f.session.BucketAnswers); err != nil {
+			return err
+		}
+	}
+	if db != nil && f.isProgramsBypass(db) {
+		f.session.CountUngated()
+		f.files.Bypassed(bypass.Commit{DB: db, From: c.From, After: f.read})
 	}
 	f.record.Last, f.record.Change = true, c
-	if f.last, err = f.session.Append(&f.record); err != nil {
-		return err
-	}
-	if f.foreign && c.From.Salt == c.To.Salt { // the change into a new WAL repeats pages of the application
-		f.session.CountUngated()
-		f.files.Ungated()
-	}
-	return nil
+	f.last, err = f.session.Append(&f.record)
+	return err
+}
+
+// isProgramsBypass reports whether the change has bypassed the gate, and is known to be neither holdfast's nor Litestream's.
+func (f *file) isProgramsBypass(db *dbfile.DB) bool {
+	mayBeLitestreams := f.frames == 1 && f.schema != 0 && !db.KnowsSchema(f.schema) // a VACUUM moves its page
+	return f.foreign && !mayBeLitestreams && !db.HasCommittedSince(f.read)
 }
 
 // Undo implements dbfile.Sink.

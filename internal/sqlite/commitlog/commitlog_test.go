@@ -44,6 +44,8 @@ func (w *writer) append(r Record) {
 
 func (w *writer) mark(covered, txid uint64) {
 	w.append(Record{Header: Header{Kind: Mark, Covered: covered, Uploaded: replica.Position{Epoch: 1, TXID: txid}}})
+	check(w.T, w.Flush())
+	w.Trim(covered)
 }
 
 func at(frames uint64) dbfile.WALPosition { return dbfile.WALPosition{Salt: 7, Frames: int64(frames)} }
@@ -51,7 +53,7 @@ func at(frames uint64) dbfile.WALPosition { return dbfile.WALPosition{Salt: 7, F
 func (w *writer) commit(count int) {
 	for range count {
 		r := Record{Header: Header{Kind: Pages, First: true, Last: true, Change: dbfile.Change{From: at(w.last), To: at(w.last + 1), Pages: 1}}}
-		r.AddPage(1, make([]byte, 65536))
+		r.AddFrame(dbfile.Frame{Number: 1, Size: 1, Page: make([]byte, 65536)})
 		w.append(r)
 	}
 }
@@ -158,14 +160,24 @@ func TestMissing(t *testing.T) {
 // FuzzScan seeds the checksum, which would otherwise reject every input.
 func FuzzScan(f *testing.F) {
 	r := Record{Header: Header{Sequence: 1, Kind: Pages, First: true, Last: true, Change: dbfile.Change{Pages: 1, Whole: true}}, File: "app.db"}
-	r.AddPage(1, make([]byte, 8))
-	f.Add(r.Encode("log")[8:])
-	f.Fuzz(func(t *testing.T, body []byte) {
-		data := binary.BigEndian.AppendUint32([]byte(magic+"log\n"), uint32(len(body)))
+	r.AddFrame(dbfile.Frame{Number: 1, Size: dbfile.FromFile, Page: make([]byte, 8)})
+	f.Add(r.Encode("log")[8:], false)
+	old, _ := binary.Append(nil, binary.BigEndian, headerVersion1{Sequence: 1, Kind: Pages, First: true, Last: true, PageSize: 8, Pages: 1})
+	f.Add(append(old, make([]byte, 2+4+8)...), true)
+	f.Fuzz(func(t *testing.T, body []byte, isOld bool) {
+		format := format{version, "log"}
+		if isOld {
+			format.version = 1
+		}
+		data := binary.BigEndian.AppendUint32([]byte(format.firstLine()), uint32(len(body)))
 		data = append(binary.BigEndian.AppendUint32(data, checksum("log", body)), body...)
 		run, err := scanSegment(bytes.NewReader(data), "log")
 		check(t, err)
-		for name, changes := range (&Contents{ID: "log", entries: run}).changesAfter(0) {
+		contents := &Contents{ID: "log", entries: run}
+		if _, err := contents.Check(); isOld && len(run) > 0 && !errors.Is(err, ErrUnchecked) {
+			t.Errorf("a log of version 1 is checked with %v", err)
+		}
+		for name, changes := range contents.changesAfter(0) {
 			if name != "" && !filepath.IsLocal(name) {
 				t.Errorf("it names %q", name)
 			}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Contents is a log that nothing appends to any more. The caller must call Close.
@@ -24,7 +25,17 @@ type Contents struct {
 type entry struct {
 	Header
 	file    string
+	format  format
 	encoded *io.SectionReader
+}
+
+// read returns the record with its pages.
+func (e entry) read() (Record, error) {
+	r, _, err := e.format.read(e.reader())
+	if err != nil {
+		return r, fmt.Errorf("read record %d of the commit log: %w", e.Sequence, err)
+	}
+	return r, nil
 }
 
 // ReadID returns the ID of the log in dir, or "" if there is none.
@@ -32,7 +43,7 @@ func ReadID(dir string) string {
 	names, _ := os.ReadDir(dir) // a log that cannot be read proves nothing
 	for _, name := range names {
 		if f, err := os.Open(filepath.Join(dir, name.Name())); err == nil {
-			id := readID(bufio.NewReader(f))
+			id := readFormat(bufio.NewReader(f)).log
 			_ = f.Close()
 			if id != "" {
 				return id
@@ -40,16 +51,6 @@ func ReadID(dir string) string {
 		}
 	}
 	return ""
-}
-
-func readID(from *bufio.Reader) string {
-	line, _ := from.ReadSlice('\n') // a file without one has no ID
-	id, isLog := strings.CutPrefix(string(line), magic)
-	id, isWhole := strings.CutSuffix(id, "\n")
-	if !isLog || !isWhole {
-		return ""
-	}
-	return id
 }
 
 // Open reads the log with the given ID in dir.
@@ -97,11 +98,12 @@ func Scan(id string, files ...*os.File) (*Contents, error) {
 // scanSegment stops at a torn record, and at what is left from the segment's last use.
 func scanSegment(f io.ReaderAt, id string) (run []entry, err error) {
 	from := bufio.NewReaderSize(io.NewSectionReader(f, 0, 1<<62), 256<<10)
-	if readID(from) != id {
+	format := readFormat(from)
+	if format.log != id {
 		return nil, nil
 	}
-	for offset := int64(len(magic) + len(id) + 1); ; {
-		r, encoded, err := Read(from, id)
+	for offset := int64(len(format.firstLine())); ; {
+		r, size, err := format.read(from)
 		if errors.Is(err, ErrDamaged) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			return run, nil
 		} else if err != nil {
@@ -110,8 +112,8 @@ func scanSegment(f io.ReaderAt, id string) (run []entry, err error) {
 		if len(run) > 0 && r.Sequence != run[len(run)-1].Sequence+1 {
 			return run, nil
 		}
-		run = append(run, entry{r.Header, r.File, io.NewSectionReader(f, offset, int64(len(encoded)))})
-		offset += int64(len(encoded))
+		run = append(run, entry{r.Header, r.File, format, io.NewSectionReader(f, offset, size)})
+		offset += size
 	}
 }
 
@@ -133,9 +135,27 @@ func (c *Contents) Last() uint64 {
 	return c.entries[len(c.entries)-1].Sequence
 }
 
+// format is that of every record.
+func (c *Contents) format() format {
+	if len(c.entries) == 0 {
+		return format{version, c.ID}
+	}
+	return c.entries[0].format
+}
+
+// Bypassed returns when the primary last found a program's commit that had not waited, or the zero time.
+func (c *Contents) Bypassed() time.Time {
+	for _, e := range slices.Backward(c.entries) {
+		if e.Bypassed != 0 {
+			return time.Unix(0, e.Bypassed).UTC()
+		}
+	}
+	return time.Time{}
+}
+
 // Reader returns the log as one segment.
 func (c *Contents) Reader() io.Reader {
-	parts := []io.Reader{strings.NewReader(magic + c.ID + "\n")}
+	parts := []io.Reader{strings.NewReader(c.format().firstLine())}
 	for _, e := range c.entries {
 		parts = append(parts, e.reader())
 	}

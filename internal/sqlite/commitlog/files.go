@@ -1,7 +1,6 @@
 package commitlog
 
 import (
-	"fmt"
 	"io"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -13,7 +12,6 @@ type FileChange struct {
 	// PrecedesCommit says that the log has a later commit.
 	PrecedesCommit bool
 
-	log   string
 	parts []entry
 }
 
@@ -39,7 +37,7 @@ func (c *Contents) FilesAfter(at replica.Position) ([]FileChange, error) {
 			if e.First {
 				sending = len(changes)
 			}
-			changes = append(changes, FileChange{Name: e.file, log: c.ID, parts: []entry{e}})
+			changes = append(changes, FileChange{Name: e.file, parts: []entry{e}})
 		case sending >= 0 && changes[sending].Name == e.file:
 			changes[sending].parts = append(changes[sending].parts, e)
 		}
@@ -53,7 +51,8 @@ func (c *Contents) FilesAfter(at replica.Position) ([]FileChange, error) {
 // End returns the data of the change's last record, or nil if that has not arrived.
 func (c FileChange) End() ([]byte, error) {
 	if last := c.parts[len(c.parts)-1]; last.Last {
-		return c.data(last)
+		r, err := last.read()
+		return r.Data, err
 	}
 	return nil, nil
 }
@@ -61,21 +60,13 @@ func (c FileChange) End() ([]byte, error) {
 // CopyTo writes the data of the records before the last one.
 func (c FileChange) CopyTo(to io.Writer) error {
 	for _, part := range c.parts[:len(c.parts)-1] {
-		data, err := c.data(part)
+		r, err := part.read()
 		if err != nil {
 			return err
 		}
-		if _, err := to.Write(data); err != nil {
+		if _, err := to.Write(r.Data); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-func (c FileChange) data(part entry) ([]byte, error) {
-	r, _, err := Read(part.reader(), c.log)
-	if err != nil {
-		return nil, fmt.Errorf("read record %d of the commit log: %w", part.Sequence, err)
-	}
-	return r.Data, nil
 }

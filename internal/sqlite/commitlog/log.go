@@ -16,8 +16,6 @@ import (
 )
 
 const (
-	magic = "holdfast commit log 1 " // followed by the log's ID and a newline
-
 	// Segments are filled with zeros and used again, because a flush that changes no file size is several times faster.
 	firstSegment   = 256 << 10
 	largestSegment = 4 << 20
@@ -32,6 +30,8 @@ type Log struct {
 	segments []*segment // in use, oldest first
 	spare    []*segment
 	created  int
+
+	mark, flushedMark uint64 // the Covered of the last mark that was appended, and of the last durable one
 }
 
 type segment struct {
@@ -123,6 +123,21 @@ func Remove(dir string) error {
 	return nil
 }
 
+// Keep moves the log in dir aside under a label, in place of an earlier one with that label, and returns its path.
+func Keep(dir, label string) (kept string, err error) {
+	kept = dir + "." + label
+	if err := RemoveTicket(dir); err != nil {
+		return kept, err
+	}
+	if err := Remove(kept); err != nil {
+		return kept, err
+	}
+	if err := os.Rename(dir, kept); err != nil {
+		return kept, err
+	}
+	return kept, atomicfile.SyncDir(filepath.Dir(dir))
+}
+
 // Close leaves the files.
 func (l *Log) Close() {
 	for _, s := range slices.Concat(l.segments, l.spare) {
@@ -147,13 +162,9 @@ func (l *Log) Append(h Header, encoded []byte) error {
 		return err
 	}
 	s.used, s.last = s.used+int64(len(encoded)), h.Sequence
-	if h.Kind != Mark {
-		return nil
+	if h.Kind == Mark {
+		l.mark = h.Covered
 	}
-	if err := l.Flush(); err != nil { // only the mark shows that the earlier records are not needed
-		return err
-	}
-	l.trim(h.Covered)
 	return nil
 }
 
@@ -162,12 +173,13 @@ func (l *Log) Flush() error {
 	if err := unix.Fdatasync(int(l.current().Fd())); err != nil {
 		return fmt.Errorf("flush %s: %w", l.current().Name(), err)
 	}
+	l.flushedMark = l.mark
 	return nil
 }
 
 // roll continues in a spare segment or a new one.
 func (l *Log) roll() error {
-	header := []byte(magic + l.ID + "\n")
+	header := []byte(format{version, l.ID}.firstLine())
 	if n := len(l.spare) - 1; n >= 0 {
 		s := l.spare[n]
 		s.used, s.last = int64(len(header)), 0
@@ -198,8 +210,9 @@ func (l *Log) roll() error {
 	return atomicfile.SyncDir(l.dir)
 }
 
-// trim frees the segments that have no record after covered.
-func (l *Log) trim(covered uint64) {
+// Trim frees the segments that have no record after covered, as far as a flushed mark covers them too.
+func (l *Log) Trim(covered uint64) {
+	covered = min(covered, l.flushedMark)
 	for len(l.segments) > 1 && l.segments[0].last <= covered {
 		s := l.segments[0]
 		l.segments = l.segments[1:]

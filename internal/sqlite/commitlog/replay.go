@@ -1,7 +1,6 @@
 package commitlog
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -20,7 +19,6 @@ var Latest = replica.Position{Epoch: math.MaxUint64}
 // Change is one or more whole commits to a file.
 type Change struct {
 	dbfile.Change
-	log   string
 	parts []entry
 }
 
@@ -41,8 +39,7 @@ func (c *Contents) After(at replica.Position) (map[string]Changes, error) {
 func (c *Contents) coveredAt(at replica.Position) (uint64, error) {
 	var mark *entry
 	for i, e := range c.entries {
-		reached := at.Epoch > e.Uploaded.Epoch || at.Epoch == e.Uploaded.Epoch && at.TXID >= e.Uploaded.TXID
-		if e.Kind == Mark && reached {
+		if e.Kind == Mark && hasReached(at, e.Uploaded) {
 			mark = &c.entries[i]
 		}
 	}
@@ -50,6 +47,10 @@ func (c *Contents) coveredAt(at replica.Position) (uint64, error) {
 		return 0, fmt.Errorf("%w, which ends at transaction %d of epoch %d", ErrUnaligned, at.TXID, at.Epoch)
 	}
 	return mark.Covered, nil
+}
+
+func hasReached(at, other replica.Position) bool {
+	return at.Epoch > other.Epoch || at.Epoch == other.Epoch && at.TXID >= other.TXID
 }
 
 func (c *Contents) changesAfter(covered uint64) map[string]Changes {
@@ -71,7 +72,7 @@ func (c *Contents) changesAfter(covered uint64) map[string]Changes {
 				changes = nil
 			}
 			if e.Sequence > covered {
-				changes = append(changes, Change{e.Change, c.ID, parts[e.file]})
+				changes = append(changes, Change{e.Change, parts[e.file]})
 			}
 			delete(parts, e.file)
 		}
@@ -125,9 +126,9 @@ func (all Changes) Apply(to dbfile.PageWriter) error {
 func (c Change) apply(to dbfile.PageWriter) error {
 	sized := false
 	for _, part := range c.parts {
-		r, _, err := Read(part.reader(), c.log)
+		r, err := part.read()
 		if err != nil {
-			return fmt.Errorf("read record %d of the commit log: %w", part.Sequence, err)
+			return err
 		}
 		if !sized && r.PageSize > 0 {
 			sized = true
@@ -135,9 +136,9 @@ func (c Change) apply(to dbfile.PageWriter) error {
 				return err
 			}
 		}
-		for page := range slices.Chunk(r.Data, 4+int(r.PageSize)) {
-			if number := binary.BigEndian.Uint32(page); number > 0 && number <= c.Pages {
-				if err := to.WritePage(number, page[4:]); err != nil {
+		for f := range r.frames() {
+			if f.Number > 0 && f.Number <= c.Pages {
+				if err := to.WritePage(f.Number, f.Page); err != nil {
 					return err
 				}
 			}

@@ -12,7 +12,7 @@ import (
 
 const (
 	ticketFile    = "session.json"
-	ticketVersion = 1
+	ticketVersion = version
 )
 
 // Ticket lets a standby that has restarted continue its log without the bucket.

@@ -47,6 +47,27 @@ func Check(ctx context.Context, path string) (warnings []string, err error) {
 	return warnings, nil
 }
 
+// CheckIntegrity is Check, and then SQLite's own integrity_check, which also compares each index with its table.
+// It leaves that out if it needs the application's collations or functions.
+func CheckIntegrity(ctx context.Context, path string) error {
+	if _, err := Check(ctx, path); err != nil {
+		return err
+	}
+	pool, err := connect(path, "immutable=1&mode=ro")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = pool.Close() }()
+	var verdict string
+	switch err := pool.QueryRowContext(ctx, "PRAGMA integrity_check(1)").Scan(&verdict); {
+	case verdict == "ok", resultCode(err) == sqlite3.SQLITE_ERROR:
+		return nil
+	case err != nil:
+		return explain(path, err)
+	}
+	return corrupt("%s", verdict)
+}
+
 func quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
 func virtualTables(ctx context.Context, pool *sql.DB) (names []string, err error) {

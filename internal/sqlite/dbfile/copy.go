@@ -32,13 +32,27 @@ func checksum(data []byte, offset int64) (sum uint64) {
 		block := data[:blockSize]
 		if offset == 0 {
 			block = bytes.Clone(block)
-			clear(block[writeVersion:][:2])
-			clear(block[changeCounter:][:4])
-			clear(block[validFor:headerSize])
+			clearStandbyFields(block)
 		}
 		sum += uint64(crc32.Checksum(block, castagnoli)^zeroCRC) * uint64(2*offset/blockSize+1)
 	}
 	return sum
+}
+
+// PageSum identifies a page's contents, apart from the header fields that differ on a standby.
+func PageSum(number uint32, page []byte) uint32 {
+	if number == 1 && len(page) >= headerSize {
+		page = bytes.Clone(page)
+		clearStandbyFields(page)
+		clear(page[schemaCookie:][:4])
+	}
+	return crc32.Checksum(page, castagnoli)
+}
+
+func clearStandbyFields(header []byte) {
+	clear(header[writeVersion:][:2])
+	clear(header[changeCounter:][:4])
+	clear(header[validFor:headerSize])
 }
 
 func checksumFrom(f *os.File, offset int64) (sum uint64, err error) {
@@ -151,20 +165,48 @@ func (c *Copy) Intact() (ok bool, err error) {
 	return sum == c.Sum && !hasWAL(c.path), err
 }
 
+// PageSums returns the number of pages, and a function that reads the PageSum of one.
+func (c *Copy) PageSums() (pages uint32, sum func(number uint32) (uint32, error), err error) {
+	info, err := c.f.Stat()
+	if err != nil {
+		return 0, nil, err
+	}
+	var header [headerSize]byte
+	if _, err := c.f.ReadAt(header[:], 0); err != nil {
+		return 0, nil, fmt.Errorf("read the header of %s: %w", c.path, err)
+	}
+	size := pageSizeOf(header[:])
+	if !isPageSize(size) {
+		return 0, nil, fmt.Errorf("%s is %w", c.path, ErrNotDatabase)
+	}
+	page := make([]byte, size)
+	return uint32(info.Size() / size), func(number uint32) (uint32, error) {
+		_, err := c.f.ReadAt(page, int64(number-1)*size)
+		return PageSum(number, page), err
+	}, nil
+}
+
+// Applied is the result of Apply.
+type Applied struct {
+	At      WALPosition // of the last file
+	Changed []uint32    // the pages that have other contents now, some of them more than once
+}
+
 // Apply applies LTX files that VerifyLTX has accepted, as one transaction. Any
 // error but ErrLocked and ErrWritable may leave the file torn.
-func (c *Copy) Apply(files []*io.SectionReader) error {
-	return c.update(func() error {
+func (c *Copy) Apply(files []*io.SectionReader) (result Applied, err error) {
+	err = c.update(func() error {
 		for _, file := range files {
-			if err := c.apply(file); err != nil {
+			if err := c.apply(file, &result); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	return result, err
 }
 
-func (c *Copy) apply(file *io.SectionReader) error {
+func (c *Copy) apply(file *io.SectionReader, result *Applied) error {
 	h, _, err := ltx.DecodeHeader(io.NewSectionReader(file, 0, file.Size()))
 	if err != nil {
 		return err
@@ -175,8 +217,13 @@ func (c *Copy) apply(file *io.SectionReader) error {
 	}
 	old := make([]byte, size)
 	_, err = ltxfile.Read(io.NewSectionReader(file, 0, file.Size()), uint64(h.MinTXID), uint64(h.MaxTXID), func(_ *ltx.Header, pgno uint32, page []byte) error {
-		return c.write(page, old, size*int64(pgno-1))
+		err := c.write(page, old, size*int64(pgno-1))
+		if !bytes.Equal(page, old) {
+			result.Changed = append(result.Changed, pgno)
+		}
+		return err
 	})
+	result.At = PositionOf(h)
 	return err
 }
 

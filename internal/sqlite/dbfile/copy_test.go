@@ -59,14 +59,14 @@ func TestCutDownloadIsRejected(t *testing.T) {
 func TestChecksumFollowsUpdates(t *testing.T) {
 	c := newCopy(t, "CREATE TABLE t (x)")
 	for i, file := range []*io.SectionReader{increment(t, 200, 150, 'a'), increment(t, 200, 1, 'b'), increment(t, 3, 3, 'c')} {
-		check(t, c.Apply([]*io.SectionReader{file}))
+		check(t, apply(c, []*io.SectionReader{file}))
 		if ok, err := c.Intact(); !ok || err != nil {
 			t.Fatalf("after update %d: %v", i, err)
 		}
 	}
 	_, err := c.f.WriteAt([]byte{1}, 9000)
 	check(t, err)
-	check(t, c.Apply([]*io.SectionReader{increment(t, 3, 3, 'd')}))
+	check(t, apply(c, []*io.SectionReader{increment(t, 3, 3, 'd')}))
 	if ok, _ := c.Intact(); ok {
 		t.Error("an update hid another program's write")
 	}
@@ -86,11 +86,11 @@ func TestUpdateWaitsForReaders(t *testing.T) {
 	defer reader.Close()
 	check(t, reader.Pin())
 	files := []*io.SectionReader{increment(t, 2, 2, 'a')}
-	if err := c.Apply(files); !errors.Is(err, ErrLocked) {
+	if err := apply(c, files); !errors.Is(err, ErrLocked) {
 		t.Fatal(err)
 	}
 	reader.Unpin()
-	check(t, c.Apply(files))
+	check(t, apply(c, files))
 	if _, err := Check(t.Context(), c.path); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("check of a garbage page: %v", err)
 	}
@@ -116,4 +116,9 @@ func TestSchemaWithExtensions(t *testing.T) {
 	if m, err := db.Marker(); m != (Marker{"id", 3, 1}) {
 		t.Errorf("%+v, %v", m, err)
 	}
+}
+
+func apply(c *Copy, files []*io.SectionReader) error {
+	_, err := c.Apply(files)
+	return err
 }

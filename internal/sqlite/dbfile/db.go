@@ -50,6 +50,7 @@ type DB struct {
 
 	revision atomic.Int64
 	ownPages [2]atomic.Uint32 // of the tables that holdfast and Litestream write to
+	schema   atomic.Uint32    // the schema cookie when those were read
 
 	indexMu sync.Mutex
 	index   *os.File // the -shm file
@@ -173,15 +174,25 @@ func (d *DB) IsOwnPage(number uint32) bool {
 	return number == 1 || number == d.ownPages[0].Load() || number == d.ownPages[1].Load()
 }
 
+// KnowsSchema reports whether IsOwnPage describes the schema that has this cookie. It never waits.
+func (d *DB) KnowsSchema(cookie uint32) bool { return d.schema.Load() == cookie }
+
+// HasCommittedSince reports whether a commit of this connection may have become visible since a time. It never waits.
+func (d *DB) HasCommittedSince(at time.Time) bool { return d.resets.isHeldSince(at) }
+
+// Path returns that of the database file.
+func (d *DB) Path() string { return d.path }
+
 // readMarker also records the highest revision. The caller holds d.mu.
 func (d *DB) readMarker() (m Marker, err error) {
 	ctx := context.Background() // the driver discards a connection whose query was interrupted
 	var marked, counted uint32
-	var checkpoints int64
-	err = d.conn.QueryRowContext(ctx, `SELECT coalesce(max(rootpage) FILTER (WHERE name = '_holdfast'), 0), coalesce(max(rootpage) FILTER (WHERE name = '_litestream_seq'), 0)
-		FROM sqlite_schema WHERE type = 'table'`).Scan(&marked, &counted)
+	var checkpoints, cookie int64
+	err = d.conn.QueryRowContext(ctx, `SELECT coalesce(max(rootpage) FILTER (WHERE name = '_holdfast'), 0), coalesce(max(rootpage) FILTER (WHERE name = '_litestream_seq'), 0),
+		(SELECT schema_version FROM pragma_schema_version) FROM sqlite_schema WHERE type = 'table'`).Scan(&marked, &counted, &cookie)
 	d.ownPages[0].Store(marked)
 	d.ownPages[1].Store(counted)
+	d.schema.Store(uint32(cookie))
 	if err == nil && marked > 0 {
 		err = d.conn.QueryRowContext(ctx, "SELECT database, epoch, revision FROM _holdfast WHERE id = 1").Scan(&m.Database, &m.Epoch, &m.Revision)
 	}

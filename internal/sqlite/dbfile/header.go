@@ -37,6 +37,14 @@ func readVersions(f *os.File) (v versions) {
 // pageSizeOf reads a database header, in which 1 stands for 65536.
 func pageSizeOf(header []byte) int64 { return int64(header[16])<<8 | int64(header[17])<<16 }
 
+// SchemaCookie returns the number in a first page that changes with the schema, or 0.
+func SchemaCookie(page []byte) uint32 {
+	if !hasMagic(page) {
+		return 0
+	}
+	return be32(page[schemaCookie:])
+}
+
 func hasMagic(page []byte) bool {
 	return len(page) >= headerSize && string(page[:16]) == "SQLite format 3\x00"
 }

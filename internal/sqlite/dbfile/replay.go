@@ -1,7 +1,9 @@
 package dbfile
 
 import (
+	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
 )
@@ -24,6 +26,12 @@ func (c *Copy) Replay(changes func(PageWriter) error) (changed []uint32, err err
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(w.changed)), nil
+}
+
+// CopyTo writes the file's contents.
+func (c *Copy) CopyTo(to io.Writer) error {
+	_, err := io.Copy(to, io.NewSectionReader(c.f, 0, math.MaxInt64))
+	return err
 }
 
 type copyWriter struct {

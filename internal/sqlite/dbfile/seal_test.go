@@ -238,7 +238,7 @@ func TestReaderWithoutWriteAccess(t *testing.T) {
 	answers(t, once(t, c.path), "SELECT x FROM t", "first") // it must leave the journals
 	reader := startShell(t, cmd)
 	answers(t, reader, "BEGIN; SELECT x FROM t;", "first")
-	if err := c.Apply([]*io.SectionReader{increment(t, 2, 2, 'a')}); !errors.Is(err, ErrLocked) {
+	if err := apply(c, []*io.SectionReader{increment(t, 2, 2, 'a')}); !errors.Is(err, ErrLocked) {
 		t.Fatalf("beside its transaction: %v", err)
 	}
 	reader("COMMIT;")

@@ -1,11 +1,12 @@
 package dbfile
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"syscall"
 )
@@ -19,23 +20,43 @@ var ErrNoCommit = errors.New("the WAL has no commit yet")
 // errMoved means that the WAL has changed during a read.
 var errMoved = errors.New("the WAL has changed during a read")
 
-const maxRereads = 10
+const (
+	maxRereads = 10
+	// startPolls is for how many polls a transaction that is open at the start may be about to write its commit.
+	startPolls = 10
+)
 
-// Change describes one or more whole commits. Its pages turn any state from From to To into the state at To.
+// Change turns the database's state at From into that at To. It is one commit, unless it is Whole.
+// Its frames are those of To's WAL after From, or all up to To if From is in an earlier WAL.
 type Change struct {
 	From, To WALPosition
 	Pages    uint32 // of the database afterwards
-	Whole    bool   // it has every page, and From is zero
+	Whole    bool   // it has every page of the file before its frames, and From is zero
+
+	// Seed is the checksum that the first frame continues, and Sum is that of the last one.
+	Seed, Sum WALChecksum
+	BigEndian bool
 }
+
+// Origin says how a Tail has found a change.
+type Origin uint8
+
+// The origins.
+const (
+	Start    Origin = iota // the change has no page, and only says where the Tail begins
+	Offered                // its writer waits for it
+	Bypassed               // other connections could see the commit before it was sent
+	Other                  // it is Whole, or padding, or was under way at the start
+)
 
 // Sink receives the changes that a Tail reads.
 type Sink interface {
-	// Begin discards the pages of a change that was not finished.
-	Begin()
-	// Page may be called again for a page, and for one beyond the final size. data is valid only during the call.
-	Page(number uint32, data []byte) error
+	// Begin discards the pages of a change that was not finished. The change lacks To, Pages and Sum.
+	Begin(Change, Origin)
+	// Frame may be called again for a page, and for one beyond the final size. The page is valid only during the call.
+	Frame(Frame) error
 	Finish(Change) error
-	// Undo withdraws the last finished change, which was offered and has then failed.
+	// Undo withdraws the last finished change that still stands. It was offered, and has then failed.
 	Undo() error
 }
 
@@ -49,17 +70,14 @@ type Tail struct {
 	pageSize         int64
 	buffer           []byte
 
-	last    WALPosition // the end of the last commit that was read, and that other connections can see
-	at      WALPosition // last, or the start of a later WAL without commits
+	last    WALPosition // the end of the last change that was sent, and that other connections can see
+	at      chain       // last, or the start of a later WAL without commits
 	commits uint32      // SQLite's count at that position
-	offer   *offer      // a commit that was read before its last frame was written
-	busy    bool        // a commit may have been under way since the Tail was opened
-}
+	offer   *offer      // a commit after at, which was sent before other connections could see it
 
-// offer is a commit that is about to be written.
-type offer struct {
-	end WALPosition
-	pageSums
+	// underWay says that a transaction which had the write lock at the start may commit without an Offer.
+	underWay bool
+	polls    int // since the start
 }
 
 // NewTail returns the Tail of a database in WAL mode. The caller must call Open, and in the end Close.
@@ -112,18 +130,22 @@ func (t *Tail) InPlace() bool {
 // WAL returns the WAL file, for its identity and for a flush.
 func (t *Tail) WAL() *os.File { return t.wal }
 
-// Skip has the Tail continue after the commits so far. It returns ErrNoCommit if the WAL has none.
-func (t *Tail) Skip() error {
-	t.busy = conflicts(t.index, writeLock, 1) // first, so that the index shows a commit that ends meanwhile
-	if err := t.start(); err != nil {
+func (t *Tail) frames() walReader { return walReader{t.wal, t.pageSize, &t.buffer} }
+
+// Skip has the Tail continue after the commits so far, and sends that position. It returns ErrNoCommit if the WAL has none.
+func (t *Tail) Skip(sink Sink) error {
+	locked := conflicts(t.index, writeLock, 1) // first, so that the index shows a commit that ends meanwhile
+	h, err := t.start()
+	if err != nil {
 		return err
 	}
 	if t.at.Frames == 0 {
 		return ErrNoCommit
 	}
-	next, _ := t.readFrameHeader(t.at.Frames) // a transaction that has written nothing has none
-	t.busy = t.busy && next.salt() == t.at.Salt
-	return nil
+	t.underWay = locked
+	start := Change{From: t.last, To: t.last, Pages: h.word(indexPages), Seed: t.at.sum, Sum: t.at.sum, BigEndian: t.at.bigEndian}
+	sink.Begin(start, Start)
+	return sink.Finish(start)
 }
 
 // SendWhole sends every page of the database, and has the Tail continue from there.
@@ -136,238 +158,268 @@ func (t *Tail) SendWhole(sink Sink) error {
 	return ErrMissedCommits
 }
 
+// sendWhole sends the file and then the WAL, which has every page that a checkpoint may be writing.
 func (t *Tail) sendWhole(sink Sink) error {
-	t.busy = false
-	if err := t.start(); err != nil {
-		return err
-	}
-	info, err := t.main.Stat()
+	h, err := t.start()
 	if err != nil {
 		return err
 	}
-	all := make([]uint32, info.Size()/t.pageSize)
-	for i := range all {
-		all[i] = uint32(i + 1)
+	end := h.end()
+	at, err := t.firstFrame(end)
+	if err != nil {
+		return t.explain(end, err)
 	}
-	return t.sendAfterRestart(all, Change{To: t.at, Whole: true}, sink)
+	c := Change{To: end, Whole: true, Seed: at.sum, BigEndian: at.bigEndian}
+	sink.Begin(c, Other)
+	for page := make([]byte, t.pageSize); ; c.Pages++ {
+		if _, err := t.main.ReadAt(page, int64(c.Pages)*t.pageSize); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return err
+		}
+		if err := sink.Frame(Frame{c.Pages + 1, FromFile, page}); err != nil {
+			return err
+		}
+	}
+	err = t.frames().each(0, end.Frames, func(f storedFrame) error {
+		if valid, _ := at.extend(f); !valid {
+			return ErrBrokenWAL
+		}
+		c.Pages = f.Size
+		return sink.Frame(f.Frame)
+	})
+	if err := t.requireEnd(end, err); err != nil {
+		return err
+	}
+	t.at, c.Sum = at, at.sum
+	return sink.Finish(c)
 }
 
-func (t *Tail) start() error {
+func (t *Tail) start() (indexHeader, error) {
 	h, err := readIndexHeader(t.index)
 	if err != nil {
-		return err
+		return h, err
+	}
+	if version := h.word(0); version != sqliteVersion {
+		return h, fmt.Errorf("the WAL index of %s has the unknown version %d", t.path, version)
 	}
 	var header [headerSize]byte
 	if _, err := t.main.ReadAt(header[:], 0); err != nil {
-		return fmt.Errorf("read the header of %s: %w", t.path, err)
+		return h, fmt.Errorf("read the header of %s: %w", t.path, err)
 	}
-	t.pageSize = pageSizeOf(header[:])
-	if t.pageSize < blockSize || t.pageSize&(t.pageSize-1) != 0 {
-		return fmt.Errorf("%s is %w", t.path, ErrNotDatabase)
+	if t.pageSize = pageSizeOf(header[:]); !isPageSize(t.pageSize) {
+		return h, fmt.Errorf("%s is %w", t.path, ErrNotDatabase)
 	}
-	t.last, t.at, t.commits, t.offer = h.end(), h.end(), h.commits(), nil
-	return nil
+	t.last, t.at, t.commits, t.offer, t.underWay, t.polls = h.end(), h.chain(), h.commits(), nil, false, 0
+	return h, nil
+}
+
+// firstFrame returns the start of the WAL that the index shows to end at end.
+func (t *Tail) firstFrame(end WALPosition) (chain, error) {
+	if end.Frames == 0 { // its header may not be written yet
+		return chain{WALPosition: end}, nil
+	}
+	start, _, err := readWALHeader(t.wal)
+	if err == nil && start.Salt != end.Salt {
+		err = ErrBrokenWAL
+	}
+	return start, err
 }
 
 // Settled reports whether other connections can see every commit that was sent, and none that was under way at the start is missing.
-func (t *Tail) Settled() bool { return t.offer == nil && !t.busy }
+func (t *Tail) Settled() bool { return t.offer == nil && !t.underWay }
 
 // Started reports whether the commit that was under way at the start has been read, or has failed.
-func (t *Tail) Started() bool { return !t.busy }
+func (t *Tail) Started() bool { return !t.underWay }
 
 // Poll sends the commits that other connections can see and that were not sent yet.
 func (t *Tail) Poll(sink Sink) error {
 	idle := !t.Settled() && !conflicts(t.index, writeLock, 1)
-	return t.catchUp(sink, idle)
+	if _, valid, err := peekIndexHeader(t.index); err != nil || !valid { // a writer is updating it
+		return err
+	}
+	if err := t.catchUp(sink); err != nil {
+		return err
+	}
+	t.polls++
+	if idle || t.underWay && t.polls > startPolls && !t.hasWrittenFrame() {
+		t.underWay = false
+	}
+	if idle {
+		return t.withdraw(sink)
+	}
+	return nil
 }
 
-// catchUp is Poll. idle says that no commit was under way just before.
-func (t *Tail) catchUp(sink Sink, idle bool) error {
+// hasWrittenFrame reports whether the open transaction may have written to the WAL. An idle console has not.
+func (t *Tail) hasWrittenFrame() bool {
+	next, _ := t.frames().header(t.at.Frames) // there is none beyond the end of the file
+	return next.salt() == t.at.Salt
+}
+
+// catchUp sends what lies between the Tail and the end that the index shows.
+func (t *Tail) catchUp(sink Sink) error {
 	for range maxRereads {
-		h, valid, err := peekIndexHeader(t.index)
-		if err != nil || !valid { // a writer is updating it
+		h, err := readIndexHeader(t.index)
+		if err != nil {
 			return err
 		}
-		found, err := t.advance(h, sink, idle)
-		if !errors.Is(err, errMoved) {
-			t.busy = t.busy && !idle && !found
+		if err := t.advance(h, sink); !errors.Is(err, errMoved) {
 			return err
 		}
 	}
 	return ErrMissedCommits
 }
 
-// advance sends what lies between the Tail and the index header h.
-func (t *Tail) advance(h indexHeader, sink Sink, idle bool) (found bool, err error) {
+func (t *Tail) advance(h indexHeader, sink Sink) error {
 	end := h.end()
-	restarted := end.Salt != t.at.Salt && (t.offer == nil || end.Salt != t.offer.end.Salt)
-	if restarted {
-		return t.crossRestart(h, sink)
-	}
-	if t.offer != nil && end.Frames == t.at.Frames && !idle {
-		return false, nil
-	}
-	if t.offer != nil {
-		if err := t.resolveOffer(end, sink); err != nil {
-			return false, err
+	if end.Salt != t.at.Salt {
+		if err := t.crossRestart(h, sink); err != nil {
+			return err
 		}
 	}
 	if end.Frames < t.at.Frames {
-		return false, ErrMissedCommits
+		return ErrMissedCommits
 	}
-	found = end.Frames > t.at.Frames
-	if found {
-		sink.Begin()
-		size, err := t.eachFrame(t.at.Frames, end.Frames, sink.Page)
-		if err := t.requireSalt(end.Salt, err); err != nil {
-			return false, err
+	if end.Frames > t.at.Frames {
+		if err := t.sendPublished(end, sink); err != nil {
+			return t.explain(end, err)
 		}
-		if err := sink.Finish(Change{From: t.last, To: end, Pages: size}); err != nil {
-			return false, err
-		}
-		t.last = end
 	}
-	t.at, t.commits = end, h.commits()
-	return found, nil
+	t.commits = h.commits()
+	return nil
 }
 
-// resolveOffer finds out whether the offered commit is the one in the WAL, which now ends at end.
-func (t *Tail) resolveOffer(end WALPosition, sink Sink) error {
-	if end.Includes(t.offer.end) {
-		var written pageSums
-		size, err := t.eachFrame(t.at.Frames, t.offer.end.Frames, written.add)
-		if err := t.requireSalt(end.Salt, err); err != nil {
+// sendPublished finds out whether the offered commit is the next one in the WAL, and sends the others up to end.
+func (t *Tail) sendPublished(end WALPosition, sink Sink) (err error) {
+	switch o := t.offer; {
+	case o == nil:
+	case end.Includes(o.end.WALPosition) && o.endsIn(t.frames()):
+		t.publishOffer()
+	case o.unsummed: // the standby keeps it, because its writer has probably returned
+		return ErrBrokenWAL
+	default:
+		if err := t.withdraw(sink); err != nil {
 			return err
 		}
-		if size > 0 && written.equal(t.offer.pageSums) {
-			t.last, t.at, t.commits, t.offer = t.offer.end, t.offer.end, t.commits+1, nil
-			return nil
-		}
 	}
-	t.offer = nil
-	return sink.Undo()
+	if t.at.Frames == 0 {
+		start, err := t.firstFrame(end)
+		if err != nil {
+			return err
+		}
+		t.at = start
+	}
+	s := t.newSender(sink)
+	return t.frames().each(t.at.Frames, end.Frames, s.sendPublished)
 }
 
-// crossRestart sends the rest of the last WAL together with the commits of the new one. SQLite reuses a WAL only
-// after it has copied every commit into the file. So the file has the right contents for any page that is in doubt.
-func (t *Tail) crossRestart(h indexHeader, sink Sink) (found bool, err error) {
+// crossRestart sends the rest of the last WAL, which SQLite has begun to overwrite. No checksum links two WALs,
+// so only the index's count of commits proves that none is missing.
+func (t *Tail) crossRestart(h indexHeader, sink Sink) error {
 	end := h.end()
-	later, err := t.countCommits(end.Frames)
-	if err := t.requireSalt(end.Salt, err); err != nil {
-		return false, err
-	}
-	unread := int(int32(h.commits()-t.commits)) - later
-	pages, left := t.leftovers(unread)
-	offered := 0
-	if t.offer != nil {
-		pages, offered = append(pages, t.offer.numbers...), 1
-	}
-	// The new WAL may have overwritten or truncated the offered commit, which the file then proves.
-	accounted := left >= unread || unread == offered && t.fileHas(t.offer.pageSums)
-	if unread < 0 || !accounted {
-		return false, t.requireSalt(end.Salt, ErrMissedCommits)
-	}
-	if len(pages) > 0 || end.Frames > 0 {
-		if err := t.sendAfterRestart(pages, Change{From: t.last, To: end}, sink); err != nil {
-			return false, err
-		}
-		t.last = end
-	}
-	t.at, t.commits, t.offer = end, h.commits(), nil
-	return later > 0 || unread > offered, nil
-}
-
-// sendAfterRestart sends some pages of the file, and then the WAL up to c.To.
-func (t *Tail) sendAfterRestart(pages []uint32, c Change, sink Sink) error {
-	sink.Begin()
-	info, err := t.main.Stat()
+	at, err := t.firstFrame(end)
 	if err != nil {
-		return err
+		return t.explain(end, err)
 	}
-	page := make([]byte, t.pageSize)
-	for _, number := range pages {
-		if _, err := t.main.ReadAt(page, int64(number-1)*t.pageSize); errors.Is(err, io.EOF) { // the file has shrunk
-			continue
-		} else if err != nil {
-			return err
-		}
-		if err := sink.Page(number, page); err != nil {
+	later, err := t.frames().follow(&at, end.Frames)
+	if err != nil {
+		return t.explain(end, err)
+	}
+	unread := func() int { return int(int32(h.commits()-t.commits)) - later }
+	switch o := t.offer; {
+	case o == nil || o.end.Salt == end.Salt: // the index has the salt of a new WAL only after its first commit
+	case unread() > 0 && o.isIn(t.frames()), unread() == 1 && t.fileHas(o.pages):
+		t.publishOffer()
+	case unread() > 0: // it may have been published, so the standby keeps it
+		return ErrMissedCommits
+	default:
+		if err := t.withdraw(sink); err != nil {
 			return err
 		}
 	}
-	c.Pages = uint32(info.Size() / t.pageSize)
-	if c.To.Frames > 0 {
-		c.Pages, err = t.eachFrame(0, c.To.Frames, sink.Page)
+	if t.at.Frames > 0 {
+		s := t.newSender(sink)
+		err = t.frames().each(t.at.Frames, math.MaxInt64, func(f storedFrame) error {
+			next := s.at
+			if valid, padding := next.extend(f); !valid || unread() <= 0 && !padding {
+				return io.EOF
+			}
+			return s.sendPublished(f)
+		})
 	}
-	if err := t.requireEnd(c.To, err); err != nil {
+	if unlessEOF(err) != nil {
 		return err
 	}
-	return sink.Finish(c)
+	if unread() != 0 {
+		return t.explain(end, ErrMissedCommits)
+	}
+	t.at = chain{WALPosition: WALPosition{Salt: end.Salt}}
+	return nil
 }
 
-// Offer is called before a writer, which has the write lock, writes the page at offset. If that page ends a commit,
-// Offer sends the commit and reports true. page returns its contents.
-func (t *Tail) Offer(offset, size int64, page func() ([]byte, error), sink Sink) (isCommit bool, err error) {
-	frame := (offset - walHeaderSize) / (t.pageSize + frameHeaderSize)
-	if size != t.pageSize || offset != t.frameOffset(frame)+frameHeaderSize {
-		return false, nil
-	}
-	last, err := t.readFrameHeader(frame)
-	if err != nil || last.size() == 0 && frame > 0 { // after the first frame, the rest of the last WAL is overwritten
-		return false, unlessEOF(err)
-	}
-	if err := t.catchUp(sink, true); err != nil || last.size() == 0 || frame < t.at.Frames {
-		return false, err
-	}
-	first, err := t.readFrameHeader(t.at.Frames)
-	if err != nil {
-		return false, err
-	}
-	data, err := page()
-	if err != nil {
-		return false, err
-	}
-	var header [walHeaderSize]byte // the index has the salt of a new WAL only after its first commit
-	if _, err := t.wal.ReadAt(header[:], 0); err != nil {
-		return false, err
-	}
-	o := &offer{end: WALPosition{binary.BigEndian.Uint64(header[16:]), frame + 1}}
-	send := func(number uint32, data []byte) error {
-		_ = o.add(number, data)
-		return sink.Page(number, data)
-	}
-	sink.Begin()
-	if _, err := t.eachFrame(t.at.Frames, frame, send); err != nil {
-		return false, err
-	}
-	if err := send(last.number(), data); err != nil {
-		return false, err
-	}
-	// If the writer was killed meanwhile, the next one has begun with this header.
-	if again, err := t.readFrameHeader(t.at.Frames); err != nil || !bytes.Equal(again[:], first[:]) {
-		return false, unlessEOF(err)
-	}
-	if err := sink.Finish(Change{From: t.last, To: o.end, Pages: last.size()}); err != nil {
-		return false, err
-	}
-	t.offer = o
-	return true, nil
+// sender cuts frames into changes.
+type sender struct {
+	tail   *Tail
+	sink   Sink
+	at     chain       // after the last frame
+	from   WALPosition // the end of the last change
+	change *Change     // nil between two changes
 }
 
-// requireSalt returns errMoved if the WAL was reused, and otherwise the error of the read before.
-func (t *Tail) requireSalt(salt uint64, read error) error {
+func (t *Tail) newSender(sink Sink) *sender {
+	return &sender{tail: t, sink: sink, at: t.at, from: t.last}
+}
+
+// send passes on a frame that s.at has moved past, and that continues before.
+func (s *sender) send(f storedFrame, before chain, origin Origin) error {
+	if s.change == nil {
+		s.change = &Change{From: s.from, Seed: before.sum, BigEndian: before.bigEndian}
+		s.sink.Begin(*s.change, origin)
+	}
+	if err := s.sink.Frame(f.Frame); err != nil || f.Size == 0 {
+		return err
+	}
+	c := *s.change
+	c.To, c.Pages, c.Sum = s.at.WALPosition, f.Size, f.sum
+	s.from, s.change = c.To, nil
+	return s.sink.Finish(c)
+}
+
+// sendPublished sends a frame that other connections can see, and moves the Tail past each commit.
+func (s *sender) sendPublished(f storedFrame) error {
+	t, before, origin := s.tail, s.at, Bypassed
+	valid, padding := s.at.extend(f)
+	if !valid {
+		return ErrBrokenWAL
+	}
+	if padding || t.underWay {
+		origin = Other
+	}
+	if err := s.send(f, before, origin); err != nil || f.Size == 0 {
+		return err
+	}
+	t.last, t.at, t.underWay = s.at.WALPosition, s.at, false
+	if !padding {
+		t.commits++
+	}
+	return nil
+}
+
+// explain returns errMoved if the WAL that ended at end was reused, and otherwise the error of the read before.
+func (t *Tail) explain(end WALPosition, read error) error {
 	h, err := readIndexHeader(t.index)
-	if err == nil && h.end().Salt != salt {
+	if err == nil && h.end().Salt != end.Salt {
 		return errMoved
 	}
-	return errors.Join(read, err)
+	return cmp.Or(read, err)
 }
 
-// requireEnd is requireSalt after a read of the database file, which a checkpoint of later commits may have changed.
+// requireEnd is explain after a read of the database file, which a checkpoint of later commits may have changed.
 func (t *Tail) requireEnd(end WALPosition, read error) error {
 	var attempted [4]byte
 	if _, err := t.index.ReadAt(attempted[:], indexAttempted); err == nil && int64(binary.NativeEndian.Uint32(attempted[:])) > end.Frames {
 		return errMoved
 	}
-	return t.requireSalt(end.Salt, read)
+	return t.explain(end, read)
 }

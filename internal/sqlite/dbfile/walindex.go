@@ -18,6 +18,9 @@ import (
 const (
 	indexChange     = 8
 	indexIsInit     = 12
+	indexBigEndian  = 13
+	indexPages      = 20
+	indexFrameSum   = 24
 	indexSalt       = 32
 	indexChecksum   = 40
 	indexHeaderSize = 48
@@ -47,6 +50,16 @@ func (h indexHeader) end() WALPosition {
 	return WALPosition{binary.BigEndian.Uint64(h[indexSalt:]), int64(binary.NativeEndian.Uint32(h[16:]))}
 }
 
+// chain returns end with its checksum, which means nothing in a WAL without commits.
+func (h indexHeader) chain() chain {
+	return chain{WALPosition: h.end(), sum: WALChecksum{h.word(indexFrameSum), h.word(indexFrameSum + 4)}, bigEndian: h[indexBigEndian] == 1}
+}
+
+// commits returns the number that SQLite raises with each commit.
+func (h indexHeader) commits() uint32 { return h.word(indexChange) }
+
+func (h indexHeader) word(offset int) uint32 { return binary.NativeEndian.Uint32(h[offset:]) }
+
 // readIndexHeader waits for a writer that has updated only one of the copies.
 func readIndexHeader(index *os.File) (indexHeader, error) {
 	for range 20 {
@@ -74,7 +87,7 @@ func peekIndexHeader(index *os.File) (header indexHeader, valid bool, err error)
 // write stores both copies of the header in SQLite's order, with their checksum. It needs the write lock.
 func (h indexHeader) write(index *os.File) error {
 	order := binary.NativeEndian
-	sum := walChecksum{}.add(order, h[:indexChecksum])
+	sum := WALChecksum{}.add(order, h[:indexChecksum])
 	order.PutUint32(h[indexChecksum:], sum[0])
 	order.PutUint32(h[indexChecksum+4:], sum[1])
 	if _, err := index.WriteAt(h[:], indexHeaderSize); err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"math"
 	"os"
 )
 
@@ -64,8 +65,8 @@ type committedPages struct {
 	size, count int64           // of the database's pages; count is 0 without a commit
 	offsets     map[int64]int64 // of each page's last version in the WAL
 	end         WALPosition
-	sum         walChecksum // up to end
-	order       binary.ByteOrder
+	sum         WALChecksum // up to end
+	bigEndian   bool
 	err         error // of a read; the rest is then zero
 }
 
@@ -73,7 +74,7 @@ type committedPages struct {
 func (p committedPages) commitFrame(page []byte) (frame []byte, offset int64) {
 	frame = binary.BigEndian.AppendUint32(nil, 1)
 	frame = binary.BigEndian.AppendUint32(frame, uint32(p.count))
-	sum := p.sum.add(p.order, frame).add(p.order, page)
+	sum := p.sum.Continue(Frame{1, uint32(p.count), page}, p.bigEndian)
 	frame = binary.BigEndian.AppendUint64(frame, p.end.Salt)
 	frame = binary.BigEndian.AppendUint32(frame, sum[0])
 	frame = binary.BigEndian.AppendUint32(frame, sum[1])
@@ -82,37 +83,31 @@ func (p committedPages) commitFrame(page []byte) (frame []byte, offset int64) {
 
 // readCommittedPages reads the commits that SQLite would recover. It stops at end, if that is in this WAL.
 func readCommittedPages(wal io.ReaderAt, end WALPosition) committedPages {
-	var header [walHeaderSize]byte
-	if _, err := wal.ReadAt(header[:], 0); err != nil {
-		return committedPages{err: unlessEOF(err)}
-	}
-	p := committedPages{size: int64(be32(header[8:])), offsets: map[int64]int64{}}
-	if p.size < 512 || p.size > 1<<16 || p.size&(p.size-1) != 0 {
+	at, pageSize, err := readWALHeader(wal)
+	if errors.Is(err, errNoHeader) {
 		return committedPages{}
+	} else if err != nil {
+		return committedPages{err: err}
 	}
-	order := []binary.ByteOrder{binary.LittleEndian, binary.BigEndian}[header[3]&1]
-	sum := walChecksum{}.add(order, header[:24])
-	if sum != (walChecksum{be32(header[24:]), be32(header[28:])}) {
-		return committedPages{}
+	p, transaction := committedPages{size: pageSize, offsets: map[int64]int64{}}, map[int64]int64{}
+	frames, last := walReader{wal, pageSize, new([]byte)}, int64(math.MaxInt64)
+	if end.Salt == at.Salt {
+		last = end.Frames
 	}
-	frame, transaction := make([]byte, frameHeaderSize+p.size), map[int64]int64{}
-	for at := (WALPosition{Salt: binary.BigEndian.Uint64(header[16:])}); at != end; at.Frames++ {
-		offset := walHeaderSize + at.Frames*int64(len(frame))
-		if _, err := wal.ReadAt(frame, offset); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return committedPages{err: err}
+	err = frames.each(0, last, func(f storedFrame) error {
+		transaction[int64(f.Number)] = frames.offset(at.Frames) + frameHeaderSize
+		if valid, _ := at.extend(f); !valid {
+			return io.EOF
 		}
-		sum = sum.add(order, frame[:8]).add(order, frame[frameHeaderSize:])
-		if binary.BigEndian.Uint64(frame[8:]) != at.Salt || sum != (walChecksum{be32(frame[16:]), be32(frame[20:])}) {
-			break
-		}
-		transaction[int64(be32(frame))] = offset + frameHeaderSize
-		if count := int64(be32(frame[4:])); count > 0 {
+		if f.Size > 0 {
 			maps.Copy(p.offsets, transaction)
-			p.count, p.end, transaction = count, WALPosition{at.Salt, at.Frames + 1}, map[int64]int64{}
-			p.sum, p.order = sum, order
+			clear(transaction)
+			p.count, p.end, p.sum, p.bigEndian = int64(f.Size), at.WALPosition, at.sum, at.bigEndian
 		}
+		return nil
+	})
+	if unlessEOF(err) != nil {
+		return committedPages{err: err}
 	}
 	return p
 }
@@ -122,15 +117,4 @@ func unlessEOF(err error) error {
 		return nil
 	}
 	return err
-}
-
-// walChecksum is the running checksum of SQLite's WAL and WAL-index formats.
-type walChecksum [2]uint32
-
-func (s walChecksum) add(order binary.ByteOrder, data []byte) walChecksum {
-	for ; len(data) >= 8; data = data[8:] {
-		s[0] += order.Uint32(data) + s[1]
-		s[1] += order.Uint32(data[4:]) + s[0]
-	}
-	return s
 }

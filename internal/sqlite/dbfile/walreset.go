@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,9 @@ type ResetGuard struct {
 
 	mu    sync.Mutex
 	index *os.File
+
+	committing atomic.Bool // between acquire and Release
+	released   atomic.Pointer[time.Time]
 }
 
 // GuardAllConnections guards each connection that this process opens from now on. They must all be to path.
@@ -49,6 +53,7 @@ func (g *ResetGuard) attach(conn sqlite.HookRegisterer) {
 // acquire keeps checkpoints out. If one does not end, it takes a reader's lock instead, so that SQLite appends to the WAL.
 // That checkpoint may be waiting for our write lock.
 func (g *ResetGuard) acquire() (err error) {
+	g.committing.Store(true)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.index == nil {
@@ -70,11 +75,21 @@ func (g *ResetGuard) acquire() (err error) {
 
 // Release follows a commit, and must not overlap one. Until then, no checkpoint may be able to run.
 func (g *ResetGuard) Release() {
+	if g.committing.Load() {
+		g.released.Store(new(time.Now()))
+		g.committing.Store(false)
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.index != nil {
 		_ = lock(g.index, unix.F_UNLCK, checkpointLock, indexUsers-checkpointLock) // it cannot fail on an open file
 	}
+}
+
+// isHeldSince reports whether a commit is under way, or has ended since a time.
+func (g *ResetGuard) isHeldSince(at time.Time) bool {
+	committing, released := g.committing.Load(), g.released.Load()
+	return committing || released != nil && !released.Before(at)
 }
 
 // close must follow that of the connections, whose locks it would drop.

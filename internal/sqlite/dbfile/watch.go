@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"iter"
 	"os"
 	"strconv"
 	"strings"
@@ -120,6 +121,33 @@ func (d *DB) Writer() Transaction {
 	return t
 }
 
+// WriterAndEnd is Transaction.PID and then WAL, without a look at the paths. Either is zero if it is unknown.
+func (d *DB) WriterAndEnd() (pid int, end WALPosition) {
+	d.indexMu.Lock()
+	defer d.indexMu.Unlock()
+	probe := unix.Flock_t{Type: unix.F_WRLCK, Start: writeLock, Len: 1}
+	if d.index == nil || unix.FcntlFlock(d.index.Fd(), unix.F_GETLK, &probe) != nil {
+		return 0, end
+	}
+	h, _, _ := peekIndexHeader(d.index) // its writer may be updating it
+	return int(probe.Pid), h.end()
+}
+
+// IndexLockers returns the processes that have a POSIX lock on the WAL index, as each connection does. It may miss one.
+func (d *DB) IndexLockers() (pids []int) {
+	index, err := os.Stat(d.path + "-shm")
+	if err != nil {
+		return nil
+	}
+	table, _ := os.ReadFile("/proc/locks")
+	for l := range posixLocks(string(table)) {
+		if l.inode == inode(index) {
+			pids = append(pids, l.pid)
+		}
+	}
+	return pids
+}
+
 // ExclusiveLocker returns a process that is trying to use locking_mode=EXCLUSIVE, or 0. Such a connection
 // locks the database but not the WAL index, or holds the pending lock. Others do so only for an instant,
 // and a read of /proc/locks misses lines while locks come and go, so every one of several reads must agree.
@@ -147,37 +175,47 @@ func (d *DB) ExclusiveLocker() int {
 
 func inode(info os.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
 
-// exclusiveLocker reads lines such as "1: POSIX ADVISORY READ 42 fe:00:1234 128 128".
+type posixLock struct {
+	pid           int
+	device, start string
+	inode         uint64
+}
+
+// posixLocks reads lines such as "1: POSIX ADVISORY READ 42 fe:00:1234 128 128".
+func posixLocks(table string) iter.Seq[posixLock] {
+	return func(yield func(posixLock) bool) {
+		for line := range strings.Lines(table) {
+			f := strings.Fields(line)
+			if len(f) != 8 || f[1] != "POSIX" || !strings.Contains(f[5], ":") {
+				continue
+			}
+			pid, _ := strconv.Atoi(f[4])
+			device, number, _ := strings.CutLast(f[5], ":")
+			inode, _ := strconv.ParseUint(number, 10, 64)
+			if !yield(posixLock{pid, device, f[6], inode}) {
+				return
+			}
+		}
+	}
+}
+
 func exclusiveLocker(table string, database, index uint64, self int) int {
 	var device string // stat may report another one, but the index is beside the database
-	var lockers []int
 	normal := map[int]bool{}
-	each := func(visit func(pid int, device, inode, start string)) {
-		for line := range strings.Lines(table) {
-			if f := strings.Fields(line); len(f) == 8 && f[1] == "POSIX" && strings.Contains(f[5], ":") {
-				pid, _ := strconv.Atoi(f[4])
-				dev, ino, _ := strings.CutLast(f[5], ":")
-				visit(pid, dev, ino, f[6])
+	for l := range posixLocks(table) {
+		if l.inode == index {
+			normal[l.pid] = true
+			if l.pid == self {
+				device = l.device
 			}
 		}
 	}
-	each(func(pid int, dev, ino, _ string) {
-		if ino == strconv.FormatUint(index, 10) {
-			normal[pid] = true
-			if pid == self {
-				device = dev
-			}
+	for l := range posixLocks(table) {
+		if l.device == device && l.inode == database && l.pid > 0 && (!normal[l.pid] || l.start == strconv.Itoa(pendingByte)) {
+			return l.pid
 		}
-	})
-	each(func(pid int, dev, ino, start string) {
-		if dev == device && ino == strconv.FormatUint(database, 10) && pid > 0 && (!normal[pid] || start == strconv.Itoa(pendingByte)) {
-			lockers = append(lockers, pid)
-		}
-	})
-	if len(lockers) == 0 {
-		return 0
 	}
-	return lockers[0]
+	return 0
 }
 
 // ShrinkWAL gives back the space of a WAL file that is larger than limit and mostly unused, as journal_size_limit

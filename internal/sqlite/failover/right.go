@@ -36,8 +36,10 @@ type Candidate struct {
 	Log      string // the ID of its commit log
 	OwnFile  bool   // it continues with the file that it had as the primary
 	Newcomer bool   // it started with an empty disk, and has never seen the writer run
-	Async    bool
-	Consent  bool
+	// DistrustsLog says that the recorded standby's log is known to fail its checks.
+	DistrustsLog bool
+	Async        bool
+	Consent      bool
 }
 
 // Judge is the other hosts' side of Quorum.
@@ -45,14 +47,15 @@ func Judge(s Succession, c Candidate) Right {
 	wasWriter := s.Writer.Node == c.Node
 	// A reboot loses what synchronous=NORMAL had not flushed. A stop flushes it.
 	keptItsTail := c.OwnFile && (s.Writer.Instance == c.Instance || s.Beat.State == replica.Stopped || mutation.RebootedPrimaryLeads.Active())
+	hasSoundLog := s.Standby.Current && !c.DistrustsLog
 	switch {
 	case s.Beat.Complete, s.Beat.OtherWriter, s.Beat.State == replica.Starting && s.Writer.Number > 0:
 		return AllUploaded
 	case wasWriter && (keptItsTail || !s.Standby.Current):
 		return HasOwnFile
-	case s.Standby.Current && s.Standby.Log == c.Log:
+	case hasSoundLog && s.Standby.Log == c.Log:
 		return HasLog
-	case s.Standby.Current && s.LogStored:
+	case hasSoundLog && s.LogStored:
 		return LogIsStored
 	case c.Newcomer && !s.OtherHosts && s.Standby.Log == "":
 		return IsLone

@@ -1,11 +1,14 @@
 package gate
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -17,14 +20,8 @@ type caller struct {
 	*notification
 }
 
-func (c caller) write() Write {
-	if c.isMove() {
-		return Write{Move: c.move()}
-	}
-	return Write{Offset: int64(c.arguments[3]), Size: int64(uint32(c.arguments[2])), File: c.file, Path: c.path, Data: c.data}
-}
-
-func (c caller) proc() string { return "/proc/" + strconv.Itoa(int(c.thread)) }
+func (c caller) isVectored() bool { return c.call == unix.SYS_PWRITEV || c.call == unix.SYS_PWRITEV2 }
+func (c caller) proc() string     { return "/proc/" + strconv.Itoa(int(c.thread)) }
 func (c caller) descriptor() string {
 	return c.proc() + "/fd/" + strconv.Itoa(int(int32(c.arguments[0])))
 }
@@ -55,21 +52,63 @@ func (c caller) path() (path string, err error) {
 	return path, err
 }
 
-// data reads /proc, because container runtimes deny process_vm_readv.
-func (c caller) data() ([]byte, error) {
-	data := make([]byte, uint32(c.arguments[2]))
-	return data, c.inspect(func() error {
-		memory, err := unix.Open(c.proc()+"/mem", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return err
-		}
-		defer func() { _ = unix.Close(memory) }()
-		n, err := unix.Pread(memory, data, int64(c.arguments[1]))
-		if err == nil && n < len(data) {
-			return unix.EFAULT
-		}
+// open opens a file below proc for reading.
+func (c caller) open(path string) (fd int, err error) {
+	err = c.inspect(func() (err error) {
+		fd, err = unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 		return err
 	})
+	return fd, err
+}
+
+// buffer is the kernel's iovec.
+type buffer struct{ Address, Size uint64 }
+
+// buffers returns where the write's data lies in the caller's memory, and its size.
+func (c caller) buffers() (all []buffer, size int64, err error) {
+	const maxBuffers, maxSize = 1024, 1 << 31 // the kernel refuses more, and writes no more
+	all = []buffer{{c.arguments[1], c.arguments[2]}}
+	if c.isVectored() {
+		all = make([]buffer, min(c.arguments[2], maxBuffers))
+		list, err := c.read(buffer{c.arguments[1], uint64(binary.Size(all))})
+		if err != nil {
+			return nil, 0, err
+		}
+		_, _ = binary.Decode(list, binary.NativeEndian, all) // it has their size
+	}
+	for _, b := range all {
+		size += int64(min(b.Size, maxSize))
+	}
+	return all, size, nil
+}
+
+// read uses /proc, because container runtimes deny process_vm_readv.
+func (c caller) read(buffers ...buffer) (data []byte, err error) {
+	for _, b := range buffers {
+		data = slices.Grow(data, int(b.Size))
+		part := data[len(data):][:b.Size]
+		data = data[:len(data)+len(part)]
+		if memory, isOpen := c.gate.sieve.memories[c.thread]; isOpen && readFull(memory, part, int64(b.Address)) == nil {
+			continue
+		}
+		memory, err := c.open(c.proc() + "/mem") // again, if the caller has executed another program
+		if err != nil {
+			return nil, err
+		}
+		c.gate.sieve.keepMemory(c.thread, memory)
+		if err := c.inspect(func() error { return readFull(memory, part, int64(b.Address)) }); err != nil {
+			return nil, err
+		}
+	}
+	return data, nil
+}
+
+func readFull(fd int, data []byte, offset int64) error {
+	n, err := unix.Pread(fd, data, offset)
+	if err == nil && n < len(data) {
+		return io.ErrUnexpectedEOF
+	}
+	return err
 }
 
 // inspect explains why look cannot see into the caller.
@@ -82,7 +121,7 @@ func (c caller) inspect(look func() error) error {
 	case err == nil:
 		return nil
 	case !c.gate.waits(c.notification):
-		return ErrWithdrawn
+		return errWithdrawn
 	}
 	return fmt.Errorf("holdfast cannot look into process %d (%w): run holdfast and the application as one user, or give holdfast CAP_SYS_PTRACE", c.thread, err)
 }

@@ -5,14 +5,15 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// The sizes that make the offset of a WAL frame's page: firstPage + n × (page size + frameHeader).
+// The sizes in SQLite's WAL format. A frame begins at walHeader + n × (frameHeader + page size).
 const (
-	firstPage   = 56
+	walHeader   = 32
 	frameHeader = 24
 	minPage     = 512
 	maxPage     = 65536
@@ -30,11 +31,11 @@ const (
 
 // The parts of a filter's instructions.
 const (
-	load, store, loadStored = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_ST, unix.BPF_LDX | unix.BPF_MEM
+	load, store, loadStored = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_ST, unix.BPF_LD | unix.BPF_MEM
 	compute, jump           = unix.BPF_ALU, unix.BPF_JMP
 	copyToX                 = unix.BPF_MISC | unix.BPF_TAX
 
-	next, allow, trap = 0, 254, 255 // the last two are labels
+	next, allow, trap = 0, 254, 255 // the last two are labels, which finish resolves
 )
 
 // pwrite32 is the number of pwrite64 on both i386 and 32-bit ARM.
@@ -42,50 +43,36 @@ const pwrite32 = 181
 
 var nativeArchitecture = map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
 
-// program returns a filter that traps each pwrite64 that may write the page of a WAL frame.
+type instructions = []unix.SockFilter
+
+// program returns a filter that traps each positioned write that may be a WAL frame's header, its page, or whole frames.
 // It also traps a page at offset 0, which every commit with a rollback journal writes, and each Move.
 //
 // It must not trap fsync: a signal can interrupt a trapped call, and SQLite repeats only a write.
-func program() []unix.SockFilter {
-	moves := moveFilter()
-	p := []unix.SockFilter{
-		{Code: load, K: architecture},
-		{Code: jump | unix.BPF_JEQ, K: nativeArchitecture, Jt: 2},
-		{Code: load, K: callNumber},
-		{Code: jump | unix.BPF_JEQ, K: pwrite32, Jt: 2 + uint8(len(moves)), Jf: allow},
-		{Code: load, K: callNumber},
+func program() instructions {
+	isNative := instructions{{Code: load, K: architecture}, {Code: jump | unix.BPF_JEQ, K: nativeArchitecture, Jt: 1}}
+	isCall := func(number uint32) instructions {
+		return instructions{{Code: load, K: callNumber}, {Code: jump | unix.BPF_JEQ, K: number, Jf: 1}}
 	}
-	p = append(p, moves...)
-	p = append(p, []unix.SockFilter{
-		{Code: jump | unix.BPF_JEQ, K: unix.SYS_PWRITE64, Jt: next, Jf: allow},
+	return slices.Concat(
+		branch(isNative, foreignFilter()),
+		branch(isCall(unix.SYS_PWRITE64), frameFilter(true)),
+		branch(isCall(unix.SYS_PWRITEV), frameFilter(false)),
+		branch(isCall(unix.SYS_PWRITEV2), frameFilter(false)),
+		finish(moveFilter()), allowAll,
+	)
+}
 
-		// The length is a power of two in the range of page sizes.
-		{Code: load, K: countLow},
-		{Code: jump | unix.BPF_JGE, K: minPage, Jt: next, Jf: allow},
-		{Code: jump | unix.BPF_JGT, K: maxPage, Jt: allow},
-		{Code: copyToX},
-		{Code: compute | unix.BPF_SUB, K: 1},
-		{Code: jump | unix.BPF_JSET | unix.BPF_X, Jt: allow},
+// branch runs body, which must return, unless test skips one instruction.
+func branch(test, body instructions) instructions {
+	const always = jump | unix.BPF_JA
+	return slices.Concat(test, instructions{{Code: always, K: 1}, {Code: always, K: uint32(len(body))}}, body)
+}
 
-		// A filter computes in 32 bits, and a 32-bit program passes its offset differently.
-		{Code: load, K: architecture},
-		{Code: jump | unix.BPF_JEQ, K: nativeArchitecture, Jt: next, Jf: trap},
-		{Code: load, K: offsetHigh},
-		{Code: jump | unix.BPF_JEQ, K: 0, Jt: next, Jf: trap},
-
-		// The offset is that of a frame's page. A filter has no remainder, so it divides and multiplies.
-		{Code: load, K: countLow},
-		{Code: compute | unix.BPF_ADD, K: frameHeader},
-		{Code: copyToX},
-		{Code: load, K: offsetLow},
-		{Code: jump | unix.BPF_JEQ, K: 0, Jt: trap},
-		{Code: compute | unix.BPF_SUB, K: firstPage},
-		{Code: store},
-		{Code: compute | unix.BPF_DIV | unix.BPF_X},
-		{Code: compute | unix.BPF_MUL | unix.BPF_X},
-		{Code: loadStored},
-		{Code: jump | unix.BPF_JEQ | unix.BPF_X, Jt: trap, Jf: allow},
-
+// finish joins the parts, and resolves their labels to returns that it appends. A path without a label continues after those.
+func finish(parts ...instructions) instructions {
+	p := append(slices.Concat(parts...), instructions{
+		{Code: jump | unix.BPF_JA, K: 2},
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF},
 	}...)
@@ -98,6 +85,73 @@ func program() []unix.SockFilter {
 		}
 	}
 	return p
+}
+
+var allowAll = instructions{{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}}
+
+// foreignFilter traps each page that a 32-bit program writes, because that passes its offset differently.
+func foreignFilter() instructions {
+	p := instructions{{Code: load, K: callNumber}, {Code: jump | unix.BPF_JEQ, K: pwrite32, Jf: allow}, {Code: load, K: countLow}}
+	for page := uint32(minPage); page <= maxPage; page *= 2 {
+		p = append(p, unix.SockFilter{Code: jump | unix.BPF_JEQ, K: page, Jt: trap})
+	}
+	return slices.Concat(finish(p), allowAll)
+}
+
+// frameFilter tests a write's offset for each page size. Only pwrite64 shows the filter its length.
+func frameFilter(hasLength bool) instructions {
+	const alignment = 8 // of every frame and every page
+	p := finish(instructions{{Code: load, K: offsetLow}, {Code: jump | unix.BPF_JSET, K: alignment - 1, Jt: allow}})
+	for page := uint32(minPage); page <= maxPage; page *= 2 {
+		frame := frameHeader + page
+		isPage, isFrames := instructions{{Code: jump | unix.BPF_JEQ, Jt: trap, Jf: trap}}, instructions{{Code: jump | unix.BPF_JEQ, Jt: trap, Jf: trap}}
+		if hasLength {
+			isPage = instructions{{Code: load, K: countLow}, {Code: jump | unix.BPF_JEQ, K: page, Jt: trap}}
+			isFrames = slices.Concat(
+				instructions{{Code: load, K: countLow}, {Code: jump | unix.BPF_JEQ, K: frameHeader, Jt: trap}},
+				remainder(frame), instructions{{Code: jump | unix.BPF_JEQ, K: 0, Jt: trap}},
+			)
+		}
+		isAt := func(offset uint32, then instructions) instructions {
+			return append(instructions{{Code: loadStored, K: inFrameWord}, {Code: jump | unix.BPF_JEQ, K: offset, Jf: uint8(len(then))}}, then...)
+		}
+		isFirstPage := instructions{
+			{Code: load, K: offsetHigh}, {Code: copyToX}, {Code: load, K: offsetLow}, {Code: compute | unix.BPF_OR | unix.BPF_X},
+			{Code: jump | unix.BPF_JEQ, K: 0, Jf: uint8(len(isPage))},
+		}
+		p = append(p, finish(offsetInFrame(frame), isAt(walHeader, isFrames), isAt(walHeader+frameHeader, isPage), isFirstPage, isPage)...)
+	}
+	return append(p, allowAll...)
+}
+
+// The words of a filter's memory.
+const scratchWord, inFrameWord = 0, 1
+
+// offsetInFrame stores the write's offset modulo the size of a frame in inFrameWord. A filter computes in 32 bits,
+// which is exact for offsets below 128 TB.
+func offsetInFrame(frame uint32) instructions {
+	return slices.Concat(
+		instructions{{Code: load, K: offsetLow}}, remainder(frame),
+		instructions{
+			{Code: copyToX},
+			{Code: load, K: offsetHigh},
+			{Code: compute | unix.BPF_MUL, K: uint32(1 << 32 % uint64(frame))},
+			{Code: compute | unix.BPF_ADD | unix.BPF_X},
+		},
+		remainder(frame), instructions{{Code: store, K: inFrameWord}},
+	)
+}
+
+// remainder divides and multiplies, because a seccomp filter has no instruction for it.
+func remainder(divisor uint32) instructions {
+	return instructions{
+		{Code: store, K: scratchWord},
+		{Code: compute | unix.BPF_DIV, K: divisor},
+		{Code: compute | unix.BPF_MUL, K: divisor},
+		{Code: copyToX},
+		{Code: loadStored, K: scratchWord},
+		{Code: compute | unix.BPF_SUB | unix.BPF_X},
+	}
 }
 
 // install puts the filter on the calling thread for good, and returns its listener.

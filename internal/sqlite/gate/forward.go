@@ -2,7 +2,6 @@ package gate
 
 import (
 	"encoding/gob"
-	"errors"
 	"io"
 	"sync"
 )
@@ -13,21 +12,16 @@ func Available() error {
 }
 
 // Forward returns an Admit that asks ServeRelay at the other end of conn. It refuses every write once conn has ended.
-// Unlike Relay, it opens no database, so its process may become the primary later.
 func Forward(conn io.ReadWriter) Admit {
 	var turn sync.Mutex
 	writes := gob.NewEncoder(conn)
 	return func(w Write) bool {
-		r, err := inspectAll(w)
-		if errors.Is(err, ErrWithdrawn) {
-			return false
-		}
 		turn.Lock()
 		defer turn.Unlock()
-		if writes.Encode(r) != nil {
+		if writes.Encode(w) != nil {
 			return false
 		}
-		_, err = io.ReadFull(conn, make([]byte, 1))
+		_, err := io.ReadFull(conn, make([]byte, 1))
 		return err == nil
 	}
 }

@@ -1,7 +1,7 @@
 // Package gate holds the writes with which an unchanged program commits to SQLite, until a caller lets them continue.
 //
 // It uses a seccomp filter with user notification, which every descendant of the program inherits. The filter
-// only picks the writes that may be a commit. It knows nothing about files, and is no security boundary.
+// knows nothing about files, and is no security boundary. A sieve then picks the writes that may be a commit.
 package gate
 
 import (
@@ -16,17 +16,22 @@ import (
 // FileID identifies a file in any mount namespace.
 type FileID struct{ Device, Inode uint64 }
 
-// ErrWithdrawn means that a write no longer waits, because its thread was killed or interrupted.
-var ErrWithdrawn = errors.New("the write no longer waits")
+// errWithdrawn means that a write no longer waits, because its thread was killed or interrupted.
+var errWithdrawn = errors.New("the write no longer waits")
 
-// Write is a pwrite64 that waits at the gate. Its functions look into the calling process.
+// Write is a call that waits at the gate. It may end a commit in a WAL, be in a WAL's first frame, or be a file's first page.
 type Write struct {
-	Offset, Size int64
+	File   FileID
+	Path   string
+	Offset int64
+	Data   []byte
+	// Completes says that the write is known to be the last part of its frame. It matters only for a frame without a checksum.
+	Completes bool
+	// Relayed says that another process's gate holds it.
+	Relayed bool
 
-	File func() (FileID, error)
-	Path func() (string, error)
-	Data func() ([]byte, error)
-
+	// Problem says why the call could not be inspected. The other fields are then empty.
+	Problem string
 	// Move is set, and nothing else, if the call is one instead. It continues whatever Admit returns.
 	Move *Move
 }
@@ -40,8 +45,8 @@ type Gate struct {
 	// Listener must stay open in some process until the tree has ended. After its last close, held writes fail.
 	Listener *os.File
 
-	passes func(caller) bool // optional; lets a write continue without admit, and must not wait
-	held   func(thread int)  // optional; called for each write that admit has refused
+	sieve sieve            // belongs to the goroutine that receives the next call
+	held  func(thread int) // optional; called for each write that admit has refused
 }
 
 // Start calls start on a thread whose children are behind the gate. If the host has no gate, it returns the
@@ -77,30 +82,50 @@ type response struct {
 	flags uint32
 }
 
-// Serve passes each write to admit, and returns once no process is behind the gate or the listener is closed.
+// Serve passes each Write to admit, and returns once no process is behind the gate or the listener is closed.
 // A write that waits does not hold up the others.
 func (g *Gate) Serve(admit Admit) {
 	ended := make(chan struct{})
 	go g.serveNext(admit, ended)
 	<-ended
+	g.sieve.close()
 }
 
 // serveNext handles a write on the thread that the kernel woke for it, and leaves the next one to another goroutine.
 func (g *Gate) serveNext(admit Admit, ended chan<- struct{}) {
-	n, err := g.receive()
-	for ; err == nil && g.passes != nil && g.passes(caller{g, n}); n, err = g.receive() {
-		g.release(n)
-	}
+	n, w, err := g.nextWrite()
 	if err != nil {
 		close(ended)
 		return
 	}
 	go g.serveNext(admit, ended)
-	w := caller{g, n}.write()
+	if c := (caller{g, n}); c.isMove() {
+		w.Move = c.move()
+	}
 	if admit(w) || w.Move != nil {
 		g.release(n)
 	} else if g.held != nil && g.waits(n) {
 		g.held(int(n.thread))
+	}
+}
+
+// nextWrite releases the calls that cannot end a commit, and returns the first other one. It does not inspect a Move.
+func (g *Gate) nextWrite() (*notification, Write, error) {
+	for {
+		n, err := g.receive()
+		if err != nil || (caller{g, n}).isMove() {
+			return n, Write{}, err
+		}
+		w, matters, err := g.sieve.examine(caller{g, n})
+		switch {
+		case errors.Is(err, errWithdrawn):
+		case err != nil:
+			return n, Write{Problem: err.Error()}, nil
+		case matters:
+			return n, w, nil
+		default:
+			g.release(n)
+		}
 	}
 }
 
@@ -111,6 +136,7 @@ func (g *Gate) release(n *notification) {
 func (g *Gate) receive() (*notification, error) {
 	const closePoll = 500 // milliseconds
 	for {
+		g.sieve.sweep()
 		var events int16
 		err := g.control(func(fd uintptr) error {
 			polled := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}

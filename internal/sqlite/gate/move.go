@@ -51,7 +51,7 @@ func moveFilter() (p []unix.SockFilter) {
 }
 
 func (c caller) isMove() bool {
-	return c.architecture == nativeArchitecture && c.call != unix.SYS_PWRITE64
+	return c.architecture == nativeArchitecture && c.call != unix.SYS_PWRITE64 && !c.isVectored()
 }
 
 func (c caller) move() *Move {

@@ -13,8 +13,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -164,23 +162,19 @@ func (a *Application) startGuard(cmd *exec.Cmd, admit gate.Admit) (err error) {
 	return nil
 }
 
-// Seeker returns a process that writes to one of the files with lseek and write, or 0. With pwrite, a descriptor stays at offset 0.
-func (a *Application) Seeker(isDatabase func(path string) bool) (pid int) {
-	for _, stat := range a.processes() {
-		descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", stat.PID)) // the pattern is valid
-		for _, descriptor := range descriptors {
-			if path, err := os.Readlink(descriptor); err != nil || !isDatabase(path) {
-				continue
-			}
-			var offset, flags int64
-			info, _ := os.ReadFile(strings.Replace(descriptor, "/fd/", "/fdinfo/", 1)) // it may have been closed
-			_, _ = fmt.Sscanf(string(info), "pos: %d\nflags: %o", &offset, &flags)
-			if offset > 0 && flags&unix.O_ACCMODE == unix.O_RDWR {
-				return stat.PID
-			}
+// Includes reports whether a process is one of the application's.
+func (a *Application) Includes(pid int) bool {
+	for pid > 1 {
+		p, err := procfs.NewProc(pid)
+		if err != nil {
+			return false
+		}
+		stat, _ := p.Stat() // a process that has ended has no parent
+		if pid = stat.PPID; pid == a.guard.PID {
+			return true
 		}
 	}
-	return 0
+	return false
 }
 
 // reap waits for the guard. If that was killed, its orphans are our children now.

@@ -19,11 +19,11 @@ import (
 // The routes of the control socket that a guest uses.
 const (
 	Route     = "/guest"
-	GateRoute = "/exec"
+	GateRoute = "/exec/2" // its number is the version of gate.Write
 )
 
 const (
-	version = 1
+	version = 2
 	// maxLine bounds a message. The longest has the application's command, which Linux limits to 128 kB.
 	maxLine = 1 << 20
 

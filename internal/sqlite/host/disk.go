@@ -62,7 +62,11 @@ type StandbyCopy interface {
 	Release()
 	// Missing returns what the copy, which has the bucket's state at end, lacks of a log.
 	Missing(ctx context.Context, log *commitlog.Contents, end replica.Point) (localfile.Tail, error)
-	// Replay applies that to the held copy. Only Bases and Close may follow.
+	// Uploads describes the databases for a comparison with a log, by their names in a directory or by "".
+	Uploads() (map[string]commitlog.Upload, error)
+	// Rehearse applies a tail to scratch copies, and checks those.
+	Rehearse(ctx context.Context, tail localfile.Tail) error
+	// Replay applies a tail to the held copy. Only Bases and Close may follow.
 	Replay(ctx context.Context, tail localfile.Tail) error
 	// Bases returns the bases of the files that have one, by their names in a directory or by "".
 	// at is the position of the held copy.

@@ -58,6 +58,7 @@ type Host struct {
 	health   atomic.Pointer[func() health.Health] // of the current role
 	commands atomic.Pointer[Commands]             // nil unless it is the primary
 	reported atomic.Bool                          // the bucket has its report as a standby
+	rejected atomic.Pointer[rejectedLog]
 	probe    DiskProbe
 	tidyNow  routine.Signal
 }

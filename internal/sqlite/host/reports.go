@@ -15,7 +15,7 @@ const ReportPoll = 250 * time.Millisecond
 
 // Identity is the part of this host's report that never changes.
 func (n *Host) Identity() replica.Report {
-	return replica.Report{Host: n.Dir.Owner.Host, Node: n.Dir.Owner.Node, Automatic: n.Automatic, Key: n.LinkKey, Async: n.Async, Period: n.Timing().Report.Seconds()}
+	return replica.Report{Host: n.Dir.Owner.Host, Node: n.Dir.Owner.Node, Automatic: n.Automatic, Link: replica.LinkVersion, Key: n.LinkKey, Async: n.Async, Period: n.Timing().Report.Seconds()}
 }
 
 // SendReports tells the bucket about this host: regularly while it is not the primary, and after each change.

@@ -53,7 +53,7 @@ func (n *Host) OpenLog(ctx context.Context, s failover.Succession) (*commitlog.C
 	log, err := n.readLog(ctx, s)
 	if link := s.Beat.Link; log != nil && link != nil && link.Standby.Log == log.ID && log.Last() < link.Confirmed {
 		log.Close()
-		return nil, fmt.Errorf("the commit log of %s lacks commits that it has confirmed, as after a return to a disk snapshot", s.Standby.Host)
+		return nil, errkind.With(fmt.Errorf("the commit log of %s lacks commits that it has confirmed, as after a return to a disk snapshot", s.Standby.Host), commitlog.ErrUnaligned)
 	}
 	return log, err
 }
@@ -79,10 +79,9 @@ func (n *Host) readLog(ctx context.Context, s failover.Succession) (*commitlog.C
 
 // ExplainLoss says what a takeover by this host would lose, and how to go on.
 func (n *Host) ExplainLoss(s failover.Succession) string {
-	command := shellword.Join("holdfast", "sqlite", "promote", "--allow-data-loss", n.Shown)
-	lost := "commits of " + s.Writer.Host
-	if !s.Beat.Through.IsZero() {
-		lost += " after " + s.Beat.Through.UTC().Format("2006-01-02 15:04:05 MST")
+	command, lost := n.ConsentCommand(), lastCommits(s)
+	if cause := n.Distrust(s); cause != nil && s.Standby.Current {
+		return n.ExplainUnusableLog(s, cause)
 	}
 	switch {
 	case s.Standby.Current && s.Writer.Node == n.Dir.Node:
@@ -91,6 +90,19 @@ func (n *Host) ExplainLoss(s failover.Succession) string {
 		return fmt.Sprintf("a takeover may lose the %s, which the standby on %s has. Start either host. To give those commits up, power both off and run `%s`", lost, s.Standby.Host, command)
 	}
 	return fmt.Sprintf("a takeover may lose the %s, because no standby was confirming them. Start that host. To give those commits up, power it off and run `%s`", lost, command)
+}
+
+// ConsentCommand is what a person runs to give commits up.
+func (n *Host) ConsentCommand() string {
+	return shellword.Join("holdfast", "sqlite", "promote", "--allow-data-loss", n.Shown)
+}
+
+// lastCommits names the commits that the bucket may lack.
+func lastCommits(s failover.Succession) string {
+	if s.Beat.Through.IsZero() {
+		return "commits of " + s.Writer.Host
+	}
+	return "commits of " + s.Writer.Host + " after " + s.Beat.Through.UTC().Format("2006-01-02 15:04:05 MST")
 }
 
 // RequireSilent fails if the primary that wrote beat still answers on its link.
@@ -111,7 +123,7 @@ var (
 // current is the newest epoch that has started.
 func (n *Host) RequireFileMayLead(ctx context.Context, current *replica.Epoch, s failover.Succession) error {
 	c := n.Candidate(s.Writer)
-	c.OwnFile = true
+	c.OwnFile, c.DistrustsLog = true, n.isRejected(s)
 	if current.Node == c.Node && s.Writer.Node != c.Node { // its promotion was judged, and then interrupted
 		return nil
 	}
@@ -127,12 +139,23 @@ func (n *Host) RequireFileMayLead(ctx context.Context, current *replica.Epoch, s
 	return nil
 }
 
+// requireLogInFile returns ErrLacksTail only if the log can make up for that. Otherwise the file is the best copy, and a person decides.
 func (n *Host) requireLogInFile(ctx context.Context, s failover.Succession) error {
 	log, err := n.OpenLog(ctx, s)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+	if err = n.findLogInFile(log, s); err == nil || s.Writer.Node != n.Dir.Node {
+		return err
+	}
+	if _, unusable := log.Check(); n.RejectLog(s, unusable) {
+		return errkind.With(errors.New(n.ExplainLoss(s)), ErrAwaitsStandby)
+	}
+	return err
+}
+
+func (n *Host) findLogInFile(log *commitlog.Contents, s failover.Succession) error {
 	all, err := log.All()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrLacksTail, err)

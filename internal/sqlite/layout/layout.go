@@ -145,9 +145,26 @@ func IsCandidate(name string, e fs.DirEntry) bool {
 }
 
 // MayBeMember reports whether a database with this name in a directory is replicated.
-func MayBeMember(name string) bool {
-	hidden := !dbfile.ValidName(name) || strings.Contains(name, StateSuffix+"/")
-	return !hidden && Replicable(name) && (DatabaseName.MatchString(name) || !strings.Contains(name, "/") && !ignoredName.MatchString(name))
+func MayBeMember(name string) bool { return NamesDatabase(name) && Replicable(name) }
+
+// NamesDatabase reports whether a SQLite file with this name in a directory counts as a database, and not as a plain file.
+func NamesDatabase(name string) bool {
+	return !isHidden(name) && (DatabaseName.MatchString(name) || !strings.Contains(name, "/") && !ignoredName.MatchString(name))
+}
+
+func isHidden(name string) bool {
+	return !dbfile.ValidName(name) || strings.Contains(name, StateSuffix+"/")
+}
+
+// ExplainName says why MayBeMember refuses a name, and what to do.
+func ExplainName(name string) error {
+	switch {
+	case !Replicable(name):
+		return errors.New("its name has a ?, # or %: rename it")
+	case isHidden(name):
+		return errors.New("it is hidden: move it, or leave it out with --exclude")
+	}
+	return errors.New("its name must end in .db, .db3, .sqlite or .sqlite3: rename it, or leave it out with --exclude")
 }
 
 func IsDatabase(path string) bool {

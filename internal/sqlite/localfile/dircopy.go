@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -310,6 +311,22 @@ func (c *DirectoryCopy) Release() {
 	for _, m := range c.members {
 		m.Release()
 	}
+}
+
+// Uploads describes the databases by their names.
+func (c *DirectoryCopy) Uploads() (map[string]commitlog.Upload, error) {
+	if _, err := c.FileCopy.Uploads(); err != nil { // no log has the catalog
+		return nil, err
+	}
+	all := map[string]commitlog.Upload{}
+	for name, m := range c.members {
+		uploads, err := m.Uploads()
+		if err != nil {
+			return nil, err
+		}
+		all[name] = uploads[""]
+	}
+	return all, nil
 }
 
 // Bases gives the catalog none, because an epoch's first catalog must name that epoch's streams.

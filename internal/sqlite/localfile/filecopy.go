@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -25,6 +26,8 @@ type FileCopy struct {
 
 	readerCheck time.Time
 	readerErr   error
+
+	upload commitlog.Upload // its At, Since and Changed
 
 	replayed      []uint32 // the pages that a promotion has changed
 	needsSnapshot bool     // they are too many for a base
@@ -69,6 +72,18 @@ func (c *FileCopy) stampBase(at replica.Base) *Base {
 		return nil
 	}
 	return &Base{Base: at, Stamp: stamp, Changed: c.replayed}
+}
+
+// Uploads describes the file by the name "". Each call begins a new list of changed pages.
+func (c *FileCopy) Uploads() (map[string]commitlog.Upload, error) {
+	u := c.upload
+	c.upload = commitlog.Upload{At: u.At, Since: u.At}
+	if !c.Usable() {
+		return nil, nil
+	}
+	var err error
+	u.Pages, u.Sum, err = c.file.PageSums()
+	return map[string]commitlog.Upload{"": u}, err
 }
 
 // Enter moves a file that is at the base of an epoch into that epoch.
@@ -205,7 +220,12 @@ func (c *FileCopy) update(next statedir.State, change func() error) error {
 func (c *FileCopy) Restore(ctx context.Context, database string, p replica.Point) error {
 	c.markUnready()
 	c.Dir.RemoveStaging()
-	return c.withRestored(ctx, p, func(file string) error { return c.replaceWith(ctx, file, database, p.Position) })
+	c.upload = commitlog.Upload{}
+	err := c.withRestored(ctx, p, func(file string) error { return c.replaceWith(ctx, file, database, p.Position) })
+	if err == nil {
+		c.upload.At = dbfile.PositionOf(p.Header)
+	}
+	return err
 }
 
 // replaceWith gives the standby's file the contents of a temporary one, which it may move.

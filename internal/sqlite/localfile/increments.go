@@ -84,7 +84,13 @@ func (c *FileCopy) apply(batch []increment) error {
 	}
 	next := c.Dir.State
 	next.Position.TXID += uint64(len(files))
-	return c.update(next, func() error { return c.file.Apply(files) })
+	return c.update(next, func() error {
+		applied, err := c.file.Apply(files)
+		if err == nil {
+			c.upload.At, c.upload.Changed = applied.At, append(c.upload.Changed, applied.Changed...)
+		}
+		return err
+	})
 }
 
 // download fetches count increments of the standby's epoch in parallel.

@@ -23,6 +23,7 @@ type Tail map[string]commitlog.Changes
 
 // Missing returns what a file that has the bucket's state at end lacks of a log.
 func (c *FileCopy) Missing(_ context.Context, log *commitlog.Contents, end replica.Point) (Tail, error) {
+	c.upload.At = dbfile.PositionOf(end.Header) // this process may have applied no upload
 	return MissingFromFile(log, end)
 }
 
@@ -58,6 +59,56 @@ func (c *FileCopy) replay(changes commitlog.Changes) (err error) {
 	return c.Dir.Save(next)
 }
 
+// Rehearse applies a tail to a copy of the held file, and checks the result.
+func (c *FileCopy) Rehearse(ctx context.Context, tail Tail) error { return c.rehearse(ctx, tail[""]) }
+
+func (c *FileCopy) rehearse(ctx context.Context, changes commitlog.Changes) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	return c.withScratch(func(scratch *os.File) error {
+		if !changes[0].Whole {
+			if err := c.file.CopyTo(scratch); err != nil {
+				return fmt.Errorf("copy %s for a check: %w", c.Path, err)
+			}
+		}
+		if err := changes.Apply(dbfile.NewFile{File: scratch}); err != nil {
+			return fmt.Errorf("apply the commit log to a copy of %s: %w", c.Path, err)
+		}
+		if err := dbfile.CheckIntegrity(ctx, scratch.Name()); err != nil {
+			return fmt.Errorf("check %s with the commit log: %w", c.Path, err)
+		}
+		return nil
+	})
+}
+
+// withScratch gives use an empty file in the state directory, and removes that afterwards.
+func (c *FileCopy) withScratch(use func(*os.File) error) error {
+	file, err := os.Create(c.Dir.Path("new"))
+	if err != nil {
+		return err
+	}
+	defer func() {
+		_ = file.Close()
+		_ = removeIfPresent(file.Name())
+	}()
+	return use(file)
+}
+
+// Rehearse checks one database at a time.
+func (c *DirectoryCopy) Rehearse(ctx context.Context, tail Tail) error {
+	for name, changes := range tail {
+		m, err := c.member(name)
+		if err != nil {
+			return err
+		}
+		if err := m.rehearse(ctx, changes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Missing leaves out the changes to a database that the catalog has dropped.
 func (c *DirectoryCopy) Missing(ctx context.Context, log *commitlog.Contents, end replica.Point) (Tail, error) {
 	all, err := log.After(end.Position)
@@ -77,6 +128,9 @@ func (c *DirectoryCopy) Missing(ctx context.Context, log *commitlog.Contents, en
 				return nil, fmt.Errorf("%s: %w", name, err)
 			}
 			at = dbfile.PositionOf(p.Header)
+		}
+		if entry.TXID > 0 {
+			c.members[name].upload.At = at // this process may have applied no upload
 		}
 		if tail[name], err = changes.Missing(at); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
@@ -113,18 +167,12 @@ func (c *FileCopy) create(ctx context.Context, changes commitlog.Changes) error 
 			return err
 		}
 	}
-	file, err := os.Create(c.Dir.Path("new"))
-	if err != nil {
-		return err
-	}
-	defer func() {
-		_ = file.Close()
-		_ = removeIfPresent(file.Name())
-	}()
-	if err := changes.Apply(dbfile.NewFile{File: file}); err != nil {
-		return fmt.Errorf("create %s from the commit log: %w", c.Path, err)
-	}
-	return c.replaceWith(ctx, file.Name(), "", replica.Position{})
+	return c.withScratch(func(file *os.File) error {
+		if err := changes.Apply(dbfile.NewFile{File: file}); err != nil {
+			return fmt.Errorf("create %s from the commit log: %w", c.Path, err)
+		}
+		return c.replaceWith(ctx, file.Name(), "", replica.Position{})
+	})
 }
 
 // RecoveredEnd returns the last commit in the WAL of a database, by its name in a directory or by "".

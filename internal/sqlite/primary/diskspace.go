@@ -44,8 +44,8 @@ func (m *Monitor) lacksRoom(wal dbfile.WALPosition) bool {
 }
 
 // replaceWAL moves the WAL into the file before Litestream has read it. Litestream then begins a new epoch with a snapshot.
-func (p *Primary) replaceWAL() {
-	p.Log.Warn("uploading a snapshot", "reason", errNoRoom)
+func (p *Primary) replaceWAL(cause error) {
+	p.Log.Warn("uploading a snapshot", "reason", cause)
 	p.killLitestream()
 	if err := p.DB.TruncateWAL(); err != nil {
 		p.Log.Warn("cannot empty the WAL", "error", err)

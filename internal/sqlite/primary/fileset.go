@@ -69,6 +69,9 @@ type fileSet struct {
 	progress
 }
 
+// errOpening is the cause of a waitingFile that has met no obstacle.
+var errOpening = errors.New("it is being opened")
+
 // waitingFile is a database that cannot be replicated yet.
 type waitingFile struct {
 	since time.Time
@@ -192,7 +195,7 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 		if err != nil && before[name].cause == nil && !errors.Is(err, dbfile.ErrIncomplete) {
 			s.monitor.p.Log.Warn("cannot replicate a database", "file", name, "error", err)
 		}
-		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errors.New("it is being opened"))}
+		file := waitingFile{cmp.Or(before[name].since, began), cmp.Or(err, before[name].cause, errOpening)}
 		settling := kind == scanRoutine && known[name].Name == "" && began.Sub(file.since) < maxSettle && writtenLately(filepath.Join(root, name))
 		s.update(func() { s.waiting[name], waiting[name] = file, file })
 		if err == nil && !settling {
@@ -447,6 +450,21 @@ func (s *fileSet) prune(ctx context.Context, cutoff time.Time) error {
 		}
 	}
 	return s.pruneFiles(ctx, cutoff)
+}
+
+// unreplicable names a database that waiting alone does not make a member, or is nil.
+func (s *fileSet) unreplicable() (err error) {
+	s.update(func() {
+		for _, name := range slices.Sorted(maps.Keys(s.waiting)) {
+			cause := s.waiting[name].cause
+			isTransient := slices.ContainsFunc([]error{errOpening, dbfile.ErrIncomplete, dbfile.ErrLocked, fs.ErrNotExist}, func(e error) bool { return errors.Is(cause, e) })
+			if !isTransient {
+				err = fmt.Errorf("the database %s is not replicated: %w", name, cause)
+				return
+			}
+		}
+	})
+	return err
 }
 
 // inPlace fails if a database was lost.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -14,7 +15,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // RunAdmitted runs the primary on a file that was admitted with e. If txid is not 0, the current
@@ -145,7 +145,7 @@ func newPrimary(n *host.Host) *Primary {
 	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock, maxPause), reloads: make(chan chan<- restart)}
 	p.replaceEpoch, p.guests = p.changeEpoch, guest.NewGuests(n.Dir, p.Lease, n.Log)
 	lease := max(n.FenceAfter, n.Stretched)
-	p.sender, p.ungated = p.newSender(lease), routine.NewSignal()
+	p.sender, p.bypasses = p.newSender(lease), make(chan bypass.Commit, bypassBacklog)
 	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: lease, Holder: p.sender}
 	return p
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/application"
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
@@ -68,8 +69,8 @@ type Primary struct {
 	capture         *capture.Files    // nil without a stream
 	tree            *filetree.Tracker // nil for a single file
 	moves           moves
-	classifier      *classifier    // likewise
-	ungated         routine.Signal // another program has committed
+	classifier      *classifier        // likewise
+	bypasses        chan bypass.Commit // that the application may have made
 	hosts           hostWatch
 	replaceEpoch    func() error // while the application keeps running
 	change          epochChange  // that is under way

@@ -4,22 +4,27 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
-	// escapePeriod is the least time between two searches for commits of the application that pass no gate.
-	escapePeriod = 2 * time.Second
+	// bypassBacklog is how many commits that have not waited may queue for a look. Later ones get none.
+	bypassBacklog = 64
 	// lastCommitsLimit is how long a stop waits for the standby to get the commits of other programs.
 	lastCommitsLimit = 500 * time.Millisecond
 )
@@ -42,6 +47,12 @@ func (p *Primary) newSender(lease time.Duration) *stream.Sender {
 			m.checkedClaims(m.life, next, began, nil)
 			return replica.ErrClaimLost
 		},
+		Replace: func(d *commitlog.Disagreement) uint64 {
+			m := p.current.Load()
+			m.requestRepair(fmt.Errorf("the standby cannot verify its commit log: %w", d))
+			return m.Epoch.Number
+		},
+		Epoch: func() uint64 { return p.current.Load().Epoch.Number },
 		Changed: func() {
 			if m := p.current.Load(); m != nil {
 				m.beatNow.Send()
@@ -68,7 +79,7 @@ func (p *Primary) startStream() {
 		return
 	}
 	if p.Async {
-		p.sender.Protect(stream.ErrAsynchronous)
+		p.sender.Protect(stream.Gate, stream.ErrAsynchronous)
 	}
 	p.sender.Start(p.writer.Capture())
 }
@@ -119,9 +130,12 @@ func (p *Primary) execServer() func(net.Conn) {
 // Capture returns the source of the stream.
 func (w localWriter) Capture() stream.Source {
 	w.capture = capture.New(capture.Config{
-		Root: w.Shown, Directory: w.Directory != nil, Ungated: w.ungated.Send, Tree: w.tree, IsBackupWrite: w.isBackupWrite,
-		Members: func() []string { return w.current.Load().memberNames() },
-		Member:  func(name string) *dbfile.DB { return w.current.Load().memberDB(name) },
+		Root: w.Shown, Directory: w.Directory != nil, Tree: w.tree, IsBackupWrite: w.isBackupWrite,
+		Bypassed:     func(c bypass.Commit) { routine.Offer(w.bypasses, c) },
+		Unreplicable: func() error { return w.current.Load().files.unreplicable() },
+		Cover:        func(gap error) { w.sender.Protect(stream.Coverage, gap) },
+		Members:      func() []string { return w.current.Load().memberNames() },
+		Member:       func(name string) *dbfile.DB { return w.current.Load().memberDB(name) },
 	})
 	return w.capture
 }
@@ -148,26 +162,37 @@ func (m *Monitor) memberDB(name string) (db *dbfile.DB) {
 	return db
 }
 
-// watchEscapes says when commits of the application itself may pass no gate. It returns when that has exited.
-func (w localWriter) watchEscapes(app *guard.Application, exited <-chan struct{}) {
+// watchBypasses says when commits of the application itself may pass no gate. It returns when that has exited.
+func (w localWriter) watchBypasses(app *guard.Application, exited <-chan struct{}) {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		<-exited
 		cancel()
 	}()
-	if delegate := guard.Delegate(w.Exec); delegate != "" {
-		gated := w.capture.Gated()
-		w.sender.Protect(fmt.Errorf("%s may start the application outside holdfast, and no commit has passed the gate yet: run the application itself in --exec", delegate))
-		if wait.Until(ctx, failover.PingPeriod, func() bool { return w.capture.Gated() > gated }) != nil {
-			return
+	gated := w.capture.Gated()
+	isProven := func() bool { return w.capture.Gated() > gated }
+	awaitProof := func(gap error) (proven bool) {
+		w.sender.Protect(stream.Gate, gap)
+		if proven = wait.Until(ctx, failover.PingPeriod, isProven) == nil; proven {
+			w.sender.Protect(stream.Gate, nil)
 		}
-		w.sender.Protect(nil)
+		return proven
 	}
-	for pause := escapePeriod; w.ungated.Await(ctx, pause); pause = time.Hour {
-		if pid := app.Seeker(w.capture.Owns); pid != 0 {
-			w.sender.Protect(fmt.Errorf("the SQLite of process %d writes with lseek and write, which the gate cannot hold: use SQLite 3.42 or later, or build it with -DUSE_PREAD", pid))
-			return
+	if delegate := guard.Delegate(w.Exec); delegate != "" {
+		awaitProof(fmt.Errorf("%s may start the application outside holdfast, and no commit has passed the gate yet: run the application itself in --exec", delegate))
+	}
+	detector := bypass.Detector{
+		IsApplication: app.Includes, Commits: w.bypasses, Proven: isProven,
+		Databases: func() []*dbfile.DB { return slices.Collect(maps.Values(w.current.Load().databases())) },
+	}
+	err := detector.Run(ctx, func(f *bypass.Finding) bool {
+		if f.Unsure {
+			return awaitProof(f)
 		}
-		wait.Sleep(ctx, escapePeriod)
+		w.sender.Protect(stream.Gate, f)
+		return false
+	})
+	if err != nil {
+		w.sender.Protect(stream.Gate, err)
 	}
 }

@@ -99,8 +99,8 @@ func (p *Primary) unstick(cause error) {
 		p.killLitestream()
 		return
 	}
-	if errors.Is(cause, errNoRoom) {
-		p.replaceWAL()
+	if errors.Is(cause, errNoRoom) || errors.Is(cause, dbfile.ErrBrokenWAL) {
+		p.replaceWAL(cause)
 		return
 	}
 	p.Log.Warn("Litestream makes no progress, restarting it", "error", cause)

@@ -50,6 +50,7 @@ type uploader struct {
 	refused            bool               // the bucket refused the last request
 	retry, last        time.Time          // the earliest next request, and the last one
 	cut                dbfile.WALPosition // at the last request
+	salted             dbfile.WALPosition // Litestream can read the WAL up to here
 	crowded            time.Time          // when the disk last lacked room
 	round              time.Time          // see beginsRound
 	probes             int
@@ -116,7 +117,7 @@ func (u *uploader) start(ctx context.Context) {
 	if idle && !u.stall.Waiting() && !mayCheckpoint {
 		return
 	}
-	if u.asksForRoom(wal, now) {
+	if u.findsBrokenWAL() || u.asksForRoom(wal, now) {
 		u.retry = now.Add(time.Second)
 		return
 	}
@@ -127,6 +128,21 @@ func (u *uploader) start(ctx context.Context) {
 		txid, err := u.request(ctx)
 		u.synced <- syncResult{now, txid, err}
 	}()
+}
+
+// findsBrokenWAL has the WAL replaced if Litestream would stop reading amid its commits, and reports whether it did.
+// Litestream must not run meanwhile, because its own checkpoint would leave those commits out of the replica.
+func (u *uploader) findsBrokenWAL() bool {
+	end, err := u.p.DB.CheckSalts(u.salted)
+	if err == nil {
+		u.salted = end
+	}
+	if !errors.Is(err, dbfile.ErrBrokenWAL) {
+		return false
+	}
+	u.update(func() { u.syncErr = err })
+	routine.Offer(u.stalled, err)
+	return true
 }
 
 func (u *uploader) request(ctx context.Context) (txid uint64, err error) {
@@ -227,7 +243,7 @@ func (u *uploader) stageBacklog(ctx context.Context, now time.Time) {
 		return
 	}
 	u.cut = wal
-	if u.asksForRoom(wal, now) {
+	if u.findsBrokenWAL() || u.asksForRoom(wal, now) {
 		return
 	}
 	u.staging = true

@@ -101,19 +101,23 @@ func (m *Monitor) Confirm(txid uint64) bool {
 	return m.advance(txid)
 }
 
-// ReportDamage raises the alarm and asks for a new epoch.
+// ReportDamage is requestRepair for damage in the bucket, of which it also tells.
 func (m *Monitor) ReportDamage(err error) {
-	var first bool
+	if m.requestRepair(err) {
+		m.p.Notices.FoundDamage(err)
+	}
+}
+
+// requestRepair raises the alarm and asks for a new epoch. It reports whether it is the first to do so.
+func (m *Monitor) requestRepair(cause error) (first bool) {
 	m.update(func() {
 		if first = m.damage == nil; first {
-			m.damage = err
+			m.damage = cause
 			m.beatNow.Send()
 			m.damaged.Send()
 		}
 	})
-	if first {
-		m.p.Notices.FoundDamage(err)
-	}
+	return first
 }
 
 // audit keeps checking that the epoch can be restored.

@@ -101,10 +101,10 @@ func (w localWriter) Spawn() (*child.Process, error) {
 	switch {
 	case w.Async:
 	case guarded.Ungated != nil:
-		w.sender.Protect(fmt.Errorf("%w; allow that, or choose --async on every host", guarded.Ungated))
+		w.sender.Protect(stream.Gate, fmt.Errorf("%w; allow that, or choose --async on every host", guarded.Ungated))
 	default:
-		w.sender.Protect(nil)
-		go w.watchEscapes(guarded, app.Done())
+		w.sender.Protect(stream.Gate, nil)
+		go w.watchBypasses(guarded, app.Done())
 	}
 	if w.Precede != nil {
 		go w.restrain(app)

@@ -55,6 +55,7 @@ type Report struct {
 	Lag     float64 `json:"lag_seconds"`
 	Blocker string  `json:"blocker,omitempty"` // why it could not take over
 
+	Link     int    `json:"link,omitempty"`     // its LinkVersion; 1.1 leaves it out
 	Key      string `json:"key,omitempty"`      // the SHA-256 of its public key on the link
 	Async    bool   `json:"async,omitempty"`    // it takes over even if that loses commits
 	Spare    bool   `json:"spare,omitempty"`    // only the primary's choice of another standby keeps it from taking over
@@ -209,15 +210,17 @@ func (s Sighting) blocker(e *Epoch, beat Heartbeat) string {
 		return "no report since " + s.Time.UTC().Format(time.RFC3339)
 	case !s.Automatic:
 		return "it runs `follow`, and takes over only after `promote`"
+	case s.Link < LinkVersion:
+		return "it runs holdfast 1.1 or earlier: upgrade it"
 	case s.Blocker != "":
 		return s.Blocker
 	case s.Role != RoleStandby || s.Epoch != e.Number:
 		return fmt.Sprintf("it has not restored epoch %d yet", e.Number)
+	case beat.Link.IsOutdated():
+		return ErrOldPrimary.Error()
 	case beat.named().Current && beat.named().Node == s.Node:
 		return ""
-	case s.Key == "" && beat.Link != nil:
-		return "it runs holdfast 1.0 or earlier: upgrade it"
-	case s.Key != "" && !s.Async, beat.named().Node != "" && beat.named().Node != s.Node:
+	case !s.Async, beat.named().Node != "" && beat.named().Node != s.Node:
 		return "commits do not wait for it yet"
 	case beat.Alone():
 		return "the primary has yet to shorten the lease that it had without standbys"

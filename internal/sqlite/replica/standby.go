@@ -16,8 +16,15 @@ const (
 	logsDir     = controlDir + "logs/"
 )
 
+// LinkVersion is that of the stream between the hosts. Hosts of different versions do not stream to each other.
+const LinkVersion = 2
+
+// ErrOldPrimary is the reason why no standby of a primary with an earlier LinkVersion is ready.
+var ErrOldPrimary = errors.New("the primary runs holdfast 1.1 or earlier, so nothing proves that a standby has its commits: upgrade it")
+
 // Link is the part of a heartbeat that describes the primary's link to a standby.
 type Link struct {
+	Version   int      `json:"version,omitempty"` // LinkVersion; 1.1 leaves it out
 	Addresses []string `json:"addresses"`
 	Key       string   `json:"key"` // the SHA-256 of the primary's public key
 
@@ -31,6 +38,9 @@ type Link struct {
 	Unprotected string  `json:"unprotected,omitempty"` // why the application's commits cannot wait for a standby
 	Ungated     uint64  `json:"ungated_commits,omitempty"`
 }
+
+// IsOutdated reports whether the primary has an earlier LinkVersion, or no link. l may be nil.
+func (l *Link) IsOutdated() bool { return l == nil || l.Version < LinkVersion }
 
 // Promises is the part of a heartbeat of 1.0 that says that other hosts may extend the lease.
 type Promises struct {

@@ -2,7 +2,6 @@ package standby
 
 import (
 	"context"
-	"errors"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -67,33 +66,4 @@ func (s *Standby) requireRight(ctx context.Context, succession failover.Successi
 func errUnconfirmed(old *replica.Epoch) error {
 	return errkind.Refuse("%s did not confirm that every commit is replicated: see its log. Its uploads may have been too slow, "+
 		"or a write transaction or an application outside --exec may still be running there", old.Host)
-}
-
-// findTail finds the commits in the recorded standby's log that the file, which is at end, still lacks.
-// It reports whether the file and those are all that the application has acknowledged.
-func (s *Standby) findTail(ctx context.Context, succession failover.Succession, right failover.Right, end replica.Point, request Request) (complete bool, err error) {
-	if right == failover.AllUploaded {
-		return false, nil
-	}
-	if s.log, err = s.OpenLog(ctx, succession); err == nil && s.log != nil {
-		s.tail, err = s.copy.Missing(ctx, s.log, end)
-	}
-	needed := right == failover.HasLog || right == failover.LogIsStored
-	if needed && err == nil && s.log == nil {
-		err = errors.New("the commit log is gone")
-	}
-	switch {
-	case err == nil:
-		return needed, nil
-	case needed && !request.AllowDataLoss:
-		return false, errkind.Refuse("%w. Start %s, or add --allow-data-loss to `holdfast sqlite promote` to give its last commits up", err, succession.Writer.Host)
-	}
-	s.Log.Warn("going on without the commit log", "error", err)
-	s.closeLog()
-	return false, nil
-}
-
-func (s *Standby) closeLog() {
-	s.log.Close()
-	s.log, s.tail = nil, nil
 }

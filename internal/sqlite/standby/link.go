@@ -88,13 +88,15 @@ func (s *Standby) judge(ctx context.Context, h replica.History, consent bool) (f
 	}
 	beat = s.AsHeard(beat)
 	known.Beat = beat
-	right := s.rightIn(known, consent)
+	right, disputed := s.rightIn(known, consent), s.requireNoDispute(Request{AllowDataLoss: consent})
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.barred, s.judged = nil, time.Now()
 	if right == failover.NoRight && !beat.Alive() {
 		s.barred = errors.New(s.ExplainLoss(known))
+	} else if !beat.Alive() {
+		s.barred = disputed
 	}
 	if right != failover.HasLog {
 		s.unnamed = state
@@ -104,7 +106,7 @@ func (s *Standby) judge(ctx context.Context, h replica.History, consent bool) (f
 
 func (s *Standby) rightIn(succession failover.Succession, consent bool) failover.Right {
 	c := s.Candidate(succession.Writer)
-	c.Consent = c.Consent || consent
+	c.Consent, c.DistrustsLog = c.Consent || consent, s.Distrust(succession) != nil
 	return failover.Judge(succession, c)
 }
 
@@ -112,19 +114,22 @@ func (s *Standby) rightIn(succession failover.Succession, consent bool) failover
 // it from that. If it is the current standby, it stores its log, from which any host can then take over.
 func (s *Standby) tendSilence(ctx context.Context) error {
 	view, state := s.Upstream.View(), s.Receiver.State()
-	var judged time.Time
 	s.update(func() {
-		judged = s.judged
 		if !view.Down || s.HearsPrimary() {
 			s.barred = nil
 		}
 	})
-	if !view.Down || s.known.Current == nil || s.Clock()-state.Heard < storeAfter || time.Since(judged) < storeAfter {
+	if !view.Down || s.known.Current == nil || s.Clock()-state.Heard < storeAfter || time.Since(s.tended) < storeAfter {
 		return nil
 	}
-	succession, right, err := s.judge(ctx, s.known, false)
-	if err != nil || right != failover.HasLog || s.stored == state.Log || s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil {
+	s.tended = time.Now()
+	succession, _, err := s.judge(ctx, s.known, false)
+	if err != nil {
 		return err
+	}
+	// The old primary can lead again with a log that this host distrusts, if its file has every change in it.
+	if failover.Judge(succession, s.Candidate(succession.Writer)) != failover.HasLog || s.stored == state.Log || s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil {
+		return nil
 	}
 	if err := s.probeWrites(ctx); err != nil || s.HearsPrimary() { // a retired log can no longer keep the primary running
 		return err
@@ -159,10 +164,14 @@ func (s *Standby) probeWrites(ctx context.Context) error {
 func (s *Standby) linkBlocker() error {
 	view, state := s.Upstream.View(), s.Receiver.State()
 	switch {
-	case state.Current, s.Async && state.Spare == "":
+	case state.Dispute != nil:
+		return fmt.Errorf("it cannot verify its commit log, and waits for a new snapshot: %w", state.Dispute)
+	case state.Current:
 		return nil
-	case view.Link == nil:
-		return errors.New("the primary runs holdfast 1.0 or earlier, whose commits wait for no standby: upgrade it")
+	case view.Link.IsOutdated():
+		return replica.ErrOldPrimary
+	case s.Async && state.Spare == "":
+		return nil
 	case view.Link.Unprotected != "" && !s.Async:
 		return errors.New("the primary's commits wait for no standby: " + view.Link.Unprotected)
 	case state.Spare != "":

@@ -29,6 +29,8 @@ type Request struct {
 	Planned       bool `json:"planned"`                   // fail rather than lose a commit
 	AllowDataLoss bool `json:"allow_data_loss,omitempty"` // the person has given the old primary's last commits up, and has powered it off
 
+	ApplyLog bool `json:"apply_log,omitempty"` // the person also wants a log of 1.1 applied, if the result passes a check
+
 	AtStart bool `json:"-"` // `replicate` asks, because it has no file of its own
 
 	Replaces  uint64          `json:"-"` // the epoch whose owner may be running; any later one has won a race
@@ -106,7 +108,7 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 
 // replay applies the commit log, and adds to result what became of the files beside the databases.
 func (s *Standby) replay(ctx context.Context, result *failover.Promotion) error {
-	if err := s.Receiver.Retire(); err != nil {
+	if err := s.retireLog(result); err != nil {
 		return err
 	}
 	s.FollowsStop = result.Last.State != replica.Running
@@ -130,6 +132,9 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 			s.markClaimed(0)
 		}
 	}()
+	if err := s.requireNoDispute(request); err != nil {
+		return nil, result, err
+	}
 	stop, sealed := s.sealedStop(request)
 	h, claim := s.known, s.Claim
 	if sealed {
@@ -159,6 +164,12 @@ func (s *Standby) Promote(ctx context.Context, request Request) (e *replica.Epoc
 	}
 	if !sealed {
 		result, err = s.drain(ctx, e, request)
+	}
+	if err == nil {
+		err = s.compare(ctx) // the last uploads
+	}
+	if err == nil {
+		err = s.requireNoDispute(request)
 	}
 	if err == nil {
 		err = s.Replica.Start(ctx, e, &result.Parent)
@@ -217,10 +228,10 @@ func (s *Standby) drain(ctx context.Context, e *replica.Epoch, request Request) 
 	if !result.Lossless && request.Planned {
 		return result, errUnconfirmed(old)
 	}
-	if result.Synchronous, err = s.findTail(ctx, succession, right, end, request); err != nil {
+	if err := s.findTail(ctx, succession, right, end, request, &result); err != nil {
 		return result, err
 	}
-	result.Lossless = result.Lossless || result.Synchronous
+	result.Lossless = result.Lossless || result.Synchronous && result.Ungated.IsZero()
 	if !result.Lossless {
 		result.MaxLoss = max(0, time.Since(result.Through).Seconds())
 	}

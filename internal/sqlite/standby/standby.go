@@ -41,14 +41,17 @@ type Standby struct {
 	restores   int             // failed in a row
 
 	deferred time.Time // since when it has left a promotion to fitter standbys
+	tended   time.Time // when tendSilence last read the succession
 
 	programsChecked time.Time
 	programsErr     error
 
-	log      *commitlog.Contents // of a promotion that is under way
-	tail     localfile.Tail      // what the file lacks of that
-	stored   string              // the ID of the log that it has put into the bucket
-	suspects atomic.Bool         // the link says that the primary is dead
+	log      *commitlog.Contents     // of a promotion that is under way
+	tail     localfile.Tail          // what the file lacks of that
+	keepsLog bool                    // this host's log could not be verified, and the promotion goes on
+	told     *commitlog.Disagreement // the last one
+	stored   string                  // the ID of the log that it has put into the bucket
+	suspects atomic.Bool             // the link says that the primary is dead
 
 	mu         sync.Mutex
 	position   replica.Position
@@ -116,6 +119,10 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 		n.Receiver.Start(ctx) // again after a promotion that has failed
 		began := time.Now()
 		err := s.poll(ctx)
+		if err == nil {
+			err = s.compare(ctx)
+		}
+		s.tellDispute()
 		if err == nil {
 			err = s.tendSilence(ctx)
 		}

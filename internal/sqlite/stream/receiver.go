@@ -3,7 +3,6 @@ package stream
 import (
 	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -41,6 +40,9 @@ type State struct {
 	Spare   string           // why the primary does not need it
 	Err     error            // why the last attempt to connect has failed
 
+	Dispute   *commitlog.Disagreement // why the log cannot be trusted, or nil
+	Unchecked bool                    // an earlier release has written the log
+
 	Uploaded replica.Position // in the last ping; see Steady
 	SteadyAt failover.Instant // the last ping that had one
 }
@@ -59,19 +61,35 @@ type Receiver struct {
 	Clock failover.Clock
 	Dir   string // of the commit log
 
-	stop   func()         // nil while it is fenced
-	log    *commitlog.Log // nil unless it can be continued
-	last   uint64         // in log
-	twins  int            // answers in a row that have named one
-	secret string         // of its session
+	stop    func()         // nil while it is fenced
+	log     *commitlog.Log // nil unless it can be continued
+	last    uint64         // in log
+	twins   int            // answers in a row that have named one
+	secret  string         // of its session
+	trimNow routine.Signal
 
-	mu    sync.Mutex
-	state State
+	mu      sync.Mutex
+	state   State
+	checker *commitlog.Checker // of log; nil without one
 }
 
 // NewReceiver returns a fenced receiver with the log of an earlier process, which may have answered a ping just now.
 func NewReceiver(dir string, clock failover.Clock) *Receiver {
-	return &Receiver{Clock: clock, Dir: dir, state: State{Log: commitlog.ReadID(dir), Heard: clock()}}
+	r := &Receiver{Clock: clock, Dir: dir, trimNow: routine.NewSignal(), state: State{Log: commitlog.ReadID(dir), Heard: clock()}}
+	_, err := r.checkStored()
+	r.state.Unchecked = errors.Is(err, commitlog.ErrUnchecked)
+	r.state.Dispute, _ = errors.AsType[*commitlog.Disagreement](err) // a promotion reports any other failure
+	return r
+}
+
+// checkStored verifies the log that the disk has.
+func (r *Receiver) checkStored() (*commitlog.Checker, error) {
+	contents, err := commitlog.Open(r.Dir, r.State().Log)
+	if err != nil {
+		return nil, err
+	}
+	defer contents.Close()
+	return contents.Check()
 }
 
 // State is safe for concurrent use.
@@ -97,14 +115,19 @@ func (r *Receiver) Start(ctx context.Context) {
 // Resume continues the last session, if its log was not retired. That needs no bucket. It begins no other session.
 func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) (resumed bool, err error) {
 	ticket, found := commitlog.ReadTicket(r.Dir)
-	if r.stop != nil || !found || ticket.Log != r.State().Log {
+	if r.stop != nil || !found || ticket.Log != r.State().Log || r.State().Dispute != nil {
 		return false, nil
+	}
+	checker, err := r.checkStored()
+	if err != nil {
+		return false, err
 	}
 	log, last, err := commitlog.Reopen(r.Dir, ticket.Log)
 	if err != nil {
 		return false, err
 	}
 	r.log, r.last, r.secret = log, last, ticket.Secret
+	r.setChecker(checker)
 	primary := &replica.Link{Addresses: ticket.Addresses, Key: ticket.Key}
 	r.Peer = Peer{Dial: dial, Node: node, Primary: func() *replica.Link { return primary }, Rank: func() Rank { return CannotStream }}
 	r.Start(ctx)
@@ -138,6 +161,17 @@ func (r *Receiver) Retire() error {
 	return nil
 }
 
+// Keep retires the log and moves it aside, because it may have commits that no file has. It returns the new path.
+func (r *Receiver) Keep(label string) (string, error) {
+	r.Close()
+	kept, err := commitlog.Keep(r.Dir, label)
+	if err != nil {
+		return kept, fmt.Errorf("keep the commit log: %w", err)
+	}
+	r.update(func(s *State) { s.Log, s.Dispute, s.Unchecked = "", nil, false })
+	return kept, nil
+}
+
 // Discard deletes the log of a host that has become the primary.
 func (r *Receiver) Discard() {
 	_ = r.Retire()       // a promotion has done that already
@@ -150,13 +184,14 @@ func (r *Receiver) closeLog() {
 		r.log.Close()
 	}
 	r.log, r.last, r.secret = nil, 0, ""
+	r.setChecker(nil)
 }
 
 func (r *Receiver) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
 		pause = failover.PingPeriod
 		primary, rank := r.Primary(), r.Rank()
-		if primary == nil || rank == CannotStream && r.log == nil {
+		if primary == nil || rank == CannotStream && r.log == nil && r.State().Dispute == nil {
 			continue
 		}
 		spare, err := r.connect(ctx, primary, rank)
@@ -174,7 +209,7 @@ func (r *Receiver) run(ctx context.Context) {
 
 // connect returns no error for a session that has ended, because the next attempt shows what is wrong.
 func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank) (spare string, err error) {
-	h := hello{Version: wireVersion, Node: r.Node, Rank: rank, Log: r.State().Log, Secret: r.secret, Last: r.last}
+	h := hello{Version: wireVersion, Node: r.Node, Rank: rank, Log: r.State().Log, Secret: r.secret, Last: r.last, Dispute: r.State().Dispute}
 	dialing, cancel := context.WithTimeout(ctx, dialLimit)
 	defer cancel()
 	conn, err := r.Dial(dialing, primary)
@@ -185,10 +220,13 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	from := bufio.NewReaderSize(conn, 64<<10)
 	w, err := greet(conn, from, h, time.Now().Add(greetingLimit))
-	if err != nil {
+	if err != nil && !errors.Is(err, errOtherVersion) {
 		return "", fmt.Errorf("the primary does not answer on the link: %w", err)
 	}
 	r.update(func(s *State) { s.Met, s.Greeted = true, r.Clock() })
+	if err != nil {
+		return "", err
+	}
 	if w.Twin {
 		return "", r.noteTwin()
 	}
@@ -237,101 +275,20 @@ func greet(conn net.Conn, from *bufio.Reader, h hello, deadline time.Time) (welc
 // replaceLog deletes the log, which the primary has shown not to need, and begins another unless id is empty.
 func (r *Receiver) replaceLog(id string) (err error) {
 	r.closeLog()
-	r.update(func(s *State) { s.Log = "" })
+	if r.State().Dispute != nil {
+		if _, err := commitlog.Keep(r.Dir, DisputedLabel); err != nil {
+			return fmt.Errorf("it cannot keep its last commit log: %w", err)
+		}
+	}
+	r.update(func(s *State) { s.Log, s.Dispute, s.Unchecked = "", nil, false })
 	if id == "" {
 		return commitlog.Remove(r.Dir)
 	}
 	if r.log, err = commitlog.Create(r.Dir, id); err != nil {
 		return fmt.Errorf("it cannot create its commit log: %w", err)
 	}
+	r.setChecker(new(commitlog.Checker))
 	r.update(func(s *State) { s.Log, s.Heard = id, r.Clock() })
-	return nil
-}
-
-type received struct {
-	commitlog.Header
-	encoded []byte
-}
-
-// answerer sends the answers of one connection.
-type answerer struct {
-	conn  net.Conn
-	rank  func() Rank
-	turn  chan struct{} // a lock; a wait for a sync.Mutex would stop the simulator's clock
-	state answer
-}
-
-func (a *answerer) send(change func(*answer)) {
-	a.turn <- struct{}{}
-	defer func() { <-a.turn }()
-	change(&a.state)
-	a.state.Rank = a.rank()
-	_ = binary.Write(a.conn, binary.BigEndian, &a.state) // the next read fails too
-}
-
-// receive answers pings at once, so that a slow disk is not taken for a dead host. It returns only a failure of the log.
-func (r *Receiver) receive(conn net.Conn, from *bufio.Reader) error {
-	answers := &answerer{conn: conn, rank: r.Rank, turn: make(chan struct{}, 1), state: answer{Flushed: r.last}}
-	records, id, next := make(chan received, 4096), r.log.ID, r.last+1
-	stored := routine.Start(func() error {
-		err := r.store(records, answers)
-		_ = conn.Close()
-		for range records {
-			continue
-		}
-		return err
-	})
-	_ = conn.SetDeadline(time.Now().Add(deadLink))
-	for {
-		record, encoded, err := commitlog.Read(from, id)
-		if err != nil || record.Kind != commitlog.Ping && record.Sequence != next {
-			break
-		}
-		r.update(func(s *State) {
-			s.Heard = r.Clock()
-			if record.Kind == commitlog.Ping {
-				s.Named, s.Current, s.Uploaded = record.Named, record.Current, record.Uploaded
-			}
-			if record.Kind == commitlog.Ping && record.Uploaded.TXID > 0 {
-				s.SteadyAt = s.Heard
-			}
-		})
-		if record.Kind == commitlog.Ping {
-			_ = conn.SetDeadline(time.Now().Add(deadLink))
-			answers.send(func(a *answer) { a.Ping = record.Sent })
-			continue
-		}
-		records <- received{record.Header, encoded}
-		next++
-	}
-	_ = conn.Close()
-	close(records)
-	if err := stored(); err != nil {
-		r.closeLog()
-		return fmt.Errorf("it cannot write its commit log: %w", err)
-	}
-	return nil
-}
-
-// store appends the records that are waiting, and confirms them with one flush.
-func (r *Receiver) store(records <-chan received, answers *answerer) error {
-	unflushed := false
-	for record := range records {
-		if err := r.log.Append(record.Header, record.encoded); err != nil {
-			return err
-		}
-		r.last, unflushed = record.Sequence, unflushed || record.Last || record.Kind != commitlog.Pages && record.Kind != commitlog.File
-		if len(records) > 0 {
-			continue
-		}
-		if unflushed {
-			if err := r.log.Flush(); err != nil {
-				return err
-			}
-		}
-		unflushed = false
-		answers.send(func(a *answer) { a.Flushed = record.Sequence })
-	}
 	return nil
 }
 
@@ -349,5 +306,5 @@ func Runs(ctx context.Context, dial link.Dialer, primary *replica.Link, limit ti
 	}
 	defer func() { _ = conn.Close() }()
 	_, err = greet(conn, bufio.NewReader(conn), hello{Version: wireVersion, Probe: true}, deadline)
-	return err == nil || !time.Now().Before(deadline)
+	return err == nil || errors.Is(err, errOtherVersion) || !time.Now().Before(deadline)
 }

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -21,7 +23,7 @@ type Source interface {
 	Begin(s *Session) error
 	// Poll appends the commits that have passed no gate.
 	Poll(s *Session)
-	// Admit appends the commit that w ends, if any, and returns the result of Session.Await.
+	// Admit appends the commit that w ends, if any, and returns the result of Session.Await. s is nil without a standby.
 	Admit(s *Session, w gate.Write) bool
 	// Settled returns the last record up to which other connections can see every commit.
 	// ok is false while a commit that was under way at Begin may be missing.
@@ -42,6 +44,10 @@ type Config struct {
 	Secure func(context.Context) (replica.Position, error)
 	// RequireNoClaim lists the claims.
 	RequireNoClaim func(context.Context) error
+	// Replace has the bucket's data replaced by a snapshot in a new epoch, and returns the epoch that is to be left.
+	Replace func(*commitlog.Disagreement) (epoch uint64)
+	// Epoch returns the number of the current epoch.
+	Epoch func() uint64
 	// Changed is called when the result of Describe may have.
 	Changed func()
 }
@@ -67,8 +73,10 @@ type Sender struct {
 	session     *Session
 	changed     chan struct{} // is closed and replaced
 	stopped     bool          // no further commit may pass
-	unprotected error
+	gaps        [2]error      // by Safeguard
 	ungated     uint64
+	bypassed    time.Time         // when the last ungated commit was found
+	disputed    map[string]uint64 // the epoch in which each log was reported, by its ID
 	keys        map[string]string // of the standbys, by node
 	steady      replica.Position  // see SetSteady
 	wanted      Rank              // of a standby for which the session was ended
@@ -79,7 +87,7 @@ type Sender struct {
 func NewSender(c Config) *Sender {
 	return &Sender{
 		Config: c, quorum: failover.Quorum{Lease: c.LinkLease}, recordNow: routine.NewSignal(), lookups: make(chan struct{}, 1),
-		changed: make(chan struct{}), keys: map[string]string{}, end: func() {}, stop: func() {},
+		changed: make(chan struct{}), keys: map[string]string{}, disputed: map[string]uint64{}, end: func() {}, stop: func() {},
 	}
 }
 
@@ -183,15 +191,16 @@ func (s *Sender) Shorten(until failover.Instant) { s.update(func() { s.quorum.Sh
 // Admit implements gate.Admit. It also holds a write while the lease has expired, for the programs that no guard pauses.
 func (s *Sender) Admit(w gate.Write) bool {
 	var session *Session
+	var source Source
 	var stopped bool
 	s.await(context.Background(), func() bool {
-		session, stopped = s.session, s.stopped
+		session, source, stopped = s.session, s.source, s.stopped
 		return stopped || s.until == 0 || s.Clock() < s.until
 	})
-	if stopped || session == nil {
+	if stopped || source == nil {
 		return !stopped
 	}
-	return s.source.Admit(session, w)
+	return source.Admit(session, w)
 }
 
 // Confirm returns once the standby, if there is one, has every commit so far. It reports false if ctx or the run ends first.
@@ -205,18 +214,26 @@ func (s *Sender) Confirm(ctx context.Context) bool {
 	return session.awaitWithin(ctx, session.Sent())
 }
 
-// Protect records why commits of the application may pass no gate, or nil if they all do.
-func (s *Sender) Protect(gap error) {
+// Safeguard is a condition for a current standby.
+type Safeguard int
+
+// The safeguards.
+const (
+	Gate     Safeguard = iota // every commit of the application waits at the gate
+	Coverage                  // every database is replicated
+)
+
+// Protect records why a safeguard does not hold, or nil if it does. The first reason stands until then.
+func (s *Sender) Protect(safeguard Safeguard, gap error) {
 	var news bool
-	s.update(func() {
-		if news = (gap == nil) != (s.unprotected == nil); news {
-			s.unprotected = gap
-			s.quorum.Protect(gap == nil)
-		}
-	})
+	s.read(func() { news = (gap == nil) != (s.gaps[safeguard] == nil) })
 	if !news {
 		return
 	}
+	s.update(func() {
+		s.gaps[safeguard] = gap
+		s.quorum.Protect(s.gap() == nil)
+	})
 	s.recordNow.Send()
 	s.Changed()
 	if gap != nil && !errors.Is(gap, ErrAsynchronous) {
@@ -224,18 +241,22 @@ func (s *Sender) Protect(gap error) {
 	}
 }
 
+// gap returns why commits cannot wait for a standby, or nil. The caller holds s.mu.
+func (s *Sender) gap() error { return cmp.Or(s.gaps[:]...) }
+
 // ErrAsynchronous is the gap that the user has chosen.
 var ErrAsynchronous = errors.New("it runs with --async")
 
 // Describe adds the state of the stream to a heartbeat's link.
 func (s *Sender) Describe(l *replica.Link) {
 	s.read(func() {
+		l.Version = wireVersion
 		l.Standby, l.Ungated, l.Renewal = s.quorum.Stored(), s.ungated, s.LinkLease.Seconds()
 		if s.session != nil && s.session.standby.Log == l.Standby.Log {
 			l.Confirmed = s.session.confirmed
 		}
-		if s.unprotected != nil {
-			l.Unprotected = s.unprotected.Error()
+		if gap := s.gap(); gap != nil {
+			l.Unprotected = gap.Error()
 		}
 	})
 }

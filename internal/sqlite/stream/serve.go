@@ -33,17 +33,20 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	from := bufio.NewReader(conn)
 	h, err := readLine[hello](from)
 	w := welcome{Version: wireVersion}
+	if h.Probe { // the answer is the same in every version
+		w.Version = h.Version
+	}
 	var session *Session
 	var host string
 	var resumes bool
 	s.read(func() { resumes = s.session.isResumedBy(h) })
-	wantsSession := !h.Probe && (resumes || h.Rank > CannotStream)
+	wantsSession := !h.Probe && (resumes || h.Rank > CannotStream || h.Dispute != nil)
 	if err == nil && wantsSession && !resumes {
 		host, err = s.authenticate(life, h.Node, key)
 	}
 	if err != nil {
 		w.Refused = err.Error()
-	} else if wantsSession {
+	} else if wantsSession && s.settleDispute(h) && (resumes || h.Rank > CannotStream) {
 		s.update(func() {
 			if !resumes || s.session.isResumedBy(h) { // the secret proves nothing once its session has ended
 				session = s.admit(conn, h, host, key, &w)
@@ -56,6 +59,30 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	if session != nil {
 		session.serve(conn, from, h)
 	}
+}
+
+// settleDispute gives up a standby that cannot trust its log, and has the bucket's data replaced, because either
+// may be wrong. It reports whether that is done, so that the standby may begin another log.
+func (s *Sender) settleDispute(h hello) bool {
+	if h.Dispute == nil {
+		return true
+	}
+	var epoch uint64
+	var known bool
+	s.read(func() { epoch, known = s.disputed[h.Log] })
+	if known {
+		return s.Epoch() > epoch
+	}
+	epoch = s.Replace(h.Dispute) // first, so that no other standby becomes current on that data
+	s.update(func() {
+		s.disputed[h.Log] = epoch
+		if s.session != nil {
+			s.session.cause = h.Dispute
+			s.quorum.Break()
+		}
+	})
+	s.recordNow.Send()
+	return false
 }
 
 // authenticate returns the name of a standby whose report in the bucket has this key.
@@ -188,7 +215,7 @@ func (s *Session) write(ctx context.Context, conn net.Conn, last uint64) {
 		s.sender.read(func() {
 			if s.pingDue {
 				ping := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Ping, Sent: int64(s.sender.Clock()), Current: s.told.Current, Named: s.told.Log != ""}}
-				ping.Uploaded = s.sender.steady
+				ping.Uploaded, ping.Reading = s.sender.steady, !s.sender.stopped && !s.sender.quorum.GivingUp()
 				parts, s.pingDue = append(parts, ping.Encode(s.standby.Log)), false
 			}
 			first := min(max(last, s.dropped)-s.dropped, uint64(len(s.backlog)))

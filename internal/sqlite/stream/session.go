@@ -61,6 +61,9 @@ func (s *Session) Append(r *commitlog.Record) (sequence uint64, err error) {
 			return false
 		}
 		r.Sequence = s.sender.quorum.Append()
+		if !s.sender.bypassed.IsZero() {
+			r.Bypassed = s.sender.bypassed.UnixNano()
+		}
 		encoded := r.Encode(s.standby.Log)
 		s.backlog, s.bytes, s.unmarked = append(s.backlog, encoded), s.bytes+len(encoded), s.unmarked+len(encoded)
 		return true
@@ -122,11 +125,16 @@ func (s *Session) BucketAnswers() bool {
 	return s.sender.Replica.Probe(ctx, "link-files") == nil
 }
 
-// Unprotect is Sender.Protect for a gap.
-func (s *Session) Unprotect(gap error) { s.sender.Protect(gap) }
+// Unprotect is Sender.Protect for a gap in the gate.
+func (s *Session) Unprotect(gap error) { s.sender.Protect(Gate, gap) }
 
-// CountUngated records that another program has committed.
-func (s *Session) CountUngated() { s.sender.read(func() { s.sender.ungated++ }) }
+// CountUngated records that a program has committed without waiting. The next record tells the standby.
+func (s *Session) CountUngated() {
+	s.sender.read(func() {
+		s.sender.ungated++
+		s.sender.bypassed = time.Now()
+	})
+}
 
 // beginReading follows the standby's first answer, which shows that it has a log.
 func (s *Session) beginReading() {

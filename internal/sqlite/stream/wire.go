@@ -7,13 +7,17 @@ package stream
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 const (
-	wireVersion   = 1
+	wireVersion   = replica.LinkVersion
 	greetingLimit = 10 * time.Second
 )
 
@@ -36,6 +40,8 @@ type hello struct {
 	Log     string `json:"log,omitempty"`    // the ID of the standby's commit log
 	Secret  string `json:"secret,omitempty"` // of that log's session, if it can continue it after the record Last
 	Last    uint64 `json:"last,omitempty"`
+
+	Dispute *commitlog.Disagreement `json:"dispute,omitempty"` // why it cannot trust that log
 }
 
 // welcome without any of its optional fields asks the standby to try again.
@@ -59,14 +65,19 @@ func sendLine[T hello | welcome](to io.Writer, greeting T) error {
 	return json.NewEncoder(to).Encode(greeting)
 }
 
+// errOtherVersion means that the other host runs, and has another release.
+var errOtherVersion = errors.New("the hosts run releases of holdfast that cannot stream to each other: upgrade the older one")
+
+// readLine also decodes the greeting of another version, as far as it can.
 func readLine[T hello | welcome](from *bufio.Reader) (greeting T, err error) {
 	line, err := from.ReadSlice('\n')
 	if err != nil {
 		return greeting, err
 	}
+	err = json.Unmarshal(line, &greeting)
 	var header struct{ Version int }
 	if json.Unmarshal(line, &header) == nil && header.Version != wireVersion {
-		return greeting, fmt.Errorf("the other host has version %d of the link: upgrade holdfast", header.Version)
+		return greeting, fmt.Errorf("%w (the other has version %d of the link)", errOtherVersion, header.Version)
 	}
-	return greeting, json.Unmarshal(line, &greeting)
+	return greeting, err
 }

@@ -35,6 +35,14 @@ const (
 	RetiredLogIsResumed          Mutation = "retired-log-is-resumed"
 	StandbyIsGivenUpUnlisted     Mutation = "standby-is-given-up-unlisted"
 	PromoteIgnoresTheLease       Mutation = "promote-ignores-the-lease"
+	UnverifiedLogIsApplied       Mutation = "unverified-log-is-applied"
+)
+
+// The mutations of SQLite's commit gate. Each must cost readiness, and no data.
+const (
+	GateTrustsOldHeader   Mutation = "gate-trusts-old-header"
+	NobodyChecksOldHeader Mutation = "nobody-checks-old-header" // the same, and the standby verifies no checksum
+	GateMissesCommits     Mutation = "gate-misses-commits"
 )
 
 // The mutations of base backups, which the property test of package archive must detect.
