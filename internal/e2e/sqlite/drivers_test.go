@@ -142,12 +142,12 @@ func (b *bank) startTeller(h *host, launch int, seed uint64) *teller {
 }
 
 // namedPipe opens both ends, so that it need not wait for the driver.
-func (b *bank) namedPipe() *os.File {
-	path := filepath.Join(b.TempDir(), "pipe")
-	b.check(syscall.Mkfifo(path, 0o600))
+func (s *site) namedPipe() *os.File {
+	path := filepath.Join(s.TempDir(), "pipe")
+	s.check(syscall.Mkfifo(path, 0o600))
 	pipe, err := os.OpenFile(path, os.O_RDWR, 0)
-	b.check(err)
-	b.Cleanup(func() { _ = pipe.Close() })
+	s.check(err)
+	s.Cleanup(func() { _ = pipe.Close() })
 	return pipe
 }
 

@@ -25,18 +25,18 @@ type file struct {
 	name, path string
 	progress   atomic.Pointer[progress]
 
-	turn    chan struct{} // a lock for the rest; a wait for a sync.Mutex would stop the simulator's clock
-	tail    *dbfile.Tail
-	wal     gate.FileID
-	session *stream.Session // that the tail's position belongs to
-	failed  bool            // that session lacks a commit
-	record  commitlog.Record
-	last    uint64        // the sequence number of the last finished change
-	origin  dbfile.Origin // of the change in record
-	frames  int           // of that change
-	foreign bool          // it has bypassed the gate, and has a page that is not holdfast's or Litestream's
-	schema  uint32        // the schema cookie in the last first page, or 0
-	read    time.Time     // every commit that other connections could see before this was sent
+	turn       chan struct{} // a lock for the rest; a wait for a sync.Mutex would stop the simulator's clock
+	tail       *dbfile.Tail
+	wal        gate.FileID
+	session    *stream.Session // that the tail's position belongs to
+	failed     bool            // that session lacks a commit
+	record     commitlog.Record
+	last       uint64        // the sequence number of the last finished change
+	origin     dbfile.Origin // of the change in record
+	onlyCounts bool          // that change is one page, which may be that of Litestream's counter
+	foreign    bool          // it has bypassed the gate, and has a page that is not holdfast's or Litestream's
+	schema     uint32        // the schema cookie in the last first page, or 0
+	read       time.Time     // every commit that other connections could see before this was sent
 }
 
 // progress is what a mark must know about a file.
@@ -217,7 +217,7 @@ func (f *file) offer(s *stream.Session, w gate.Write) (sequence uint64, err erro
 func (f *file) Begin(c dbfile.Change, origin dbfile.Origin) {
 	f.progress.Store(&progress{session: f.session, starting: !f.tail.Started(), unsettled: f.session.Sent() + 1})
 	f.record = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Change: c}, File: f.name, Data: f.record.Data[:0]}
-	f.origin, f.frames, f.foreign = origin, 0, false
+	f.origin, f.foreign = origin, false
 }
 
 // Frame implements dbfile.Sink.
@@ -235,7 +235,7 @@ func (f *file) Frame(frame dbfile.Frame) error {
 	if frame.Number == 1 {
 		f.schema = dbfile.SchemaCookie(frame.Page)
 	}
-	f.frames++
+	f.onlyCounts = len(f.record.Data) == 0 && f.record.First && dbfile.MayBeCounter(frame.Page)
 	f.record.AddFrame(frame)
 	return nil
 }
@@ -262,7 +262,8 @@ func (f *file) Finish(c dbfile.Change) (err error) {
 
 // isProgramsBypass reports whether the change has bypassed the gate, and is known to be neither holdfast's nor Litestream's.
 func (f *file) isProgramsBypass(db *dbfile.DB) bool {
-	mayBeLitestreams := f.frames == 1 && f.schema != 0 && !db.KnowsSchema(f.schema) // a VACUUM moves its page
+	hasMoved := f.schema != 0 && !db.KnowsSchema(f.schema) // a VACUUM moves the page of Litestream's counter
+	mayBeLitestreams := hasMoved && f.onlyCounts
 	return f.foreign && !mayBeLitestreams && !db.HasCommittedSince(f.read)
 }
 

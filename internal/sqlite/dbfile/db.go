@@ -6,8 +6,10 @@
 package dbfile
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/url"
@@ -176,6 +178,16 @@ func (d *DB) IsOwnPage(number uint32) bool {
 
 // KnowsSchema reports whether IsOwnPage describes the schema that has this cookie. It never waits.
 func (d *DB) KnowsSchema(cookie uint32) bool { return d.schema.Load() == cookie }
+
+// MayBeCounter reports whether a page could be that of _litestream_seq: a table's leaf with only the row 1, which has one integer.
+func MayBeCounter(page []byte) bool {
+	const tableLeaf, cellCount, firstCell = 13, 3, 8
+	if page[0] != tableLeaf || binary.BigEndian.Uint16(page[cellCount:]) != 1 {
+		return false
+	}
+	cell := page[min(int(binary.BigEndian.Uint16(page[firstCell:])), len(page)):]
+	return len(cell) > 4 && bytes.HasPrefix(cell[1:], []byte{1, 3, 0}) && cell[4] <= 9 // the row ID, and a header with NULL and an integer
+}
 
 // HasCommittedSince reports whether a commit of this connection may have become visible since a time. It never waits.
 func (d *DB) HasCommittedSince(at time.Time) bool { return d.resets.isHeldSince(at) }

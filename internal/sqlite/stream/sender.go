@@ -304,7 +304,7 @@ func (s *Sender) keepRecord(ctx context.Context) {
 		s.awaitBucketLease(ctx)
 		s.update(func() {
 			if s.session != nil {
-				before, cause = s.session.told, s.session.cause
+				before, cause = s.session.told, cmp.Or(s.session.cause, s.gap())
 				s.session.told, s.session.pingDue = record, true
 				s.session.sendNow.Send()
 			}
