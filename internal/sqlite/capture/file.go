@@ -161,6 +161,10 @@ func (f *file) forget(s *stream.Session) {
 
 // admit handles a write to the WAL.
 func (f *file) admit(s *stream.Session, w gate.Write) bool {
+	if db := f.files.Member(f.name); db != nil {
+		db.SetHeld(true)
+		defer db.SetHeld(false)
+	}
 	for {
 		sequence, err := f.offer(s, w)
 		switch {

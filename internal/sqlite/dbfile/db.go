@@ -53,6 +53,7 @@ type DB struct {
 	revision atomic.Int64
 	ownPages [2]atomic.Uint32 // of the tables that holdfast and Litestream write to
 	schema   atomic.Uint32    // the schema cookie when those were read
+	held     atomic.Bool      // see SetHeld
 
 	indexMu sync.Mutex
 	index   *os.File // the -shm file

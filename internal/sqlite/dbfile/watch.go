@@ -104,7 +104,11 @@ type Transaction struct {
 	Open    bool
 	PID     int       // 0 or less if the kernel does not say
 	Written time.Time // when the WAL file last changed
+	Held    bool      // its commit is being sent to the standby
 }
+
+// SetHeld records whether a commit waits at the gate.
+func (d *DB) SetHeld(held bool) { d.held.Store(held) }
 
 // Writer returns the transaction that has the write lock. It takes no lock itself.
 func (d *DB) Writer() Transaction {
@@ -114,7 +118,7 @@ func (d *DB) Writer() Transaction {
 	if d.index == nil || unix.FcntlFlock(d.index.Fd(), unix.F_GETLK, &probe) != nil || probe.Type == unix.F_UNLCK {
 		return Transaction{}
 	}
-	t := Transaction{Open: true, PID: int(probe.Pid)}
+	t := Transaction{Open: true, PID: int(probe.Pid), Held: d.held.Load()}
 	if info, err := os.Stat(d.path + "-wal"); err == nil {
 		t.Written = info.ModTime()
 	}

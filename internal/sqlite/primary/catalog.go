@@ -228,8 +228,11 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 		}
 	})
 	var lagging string
+	var hasLargeChange bool
 	for _, f := range s.list() {
-		own := f.current.Load().healthAt(now)
+		member := f.current.Load()
+		member.update(func() { hasLargeChange = hasLargeChange || member.tracker.carriesLargeChange(now, s.monitor.p.MaxLag) })
+		own := member.healthAt(now)
 		h.Ready = h.Ready && own.Ready
 		for _, a := range own.Alarms {
 			a.Message = f.name + ": " + a.Message
@@ -241,7 +244,8 @@ func (s *fileSet) amend(h *health.Health, now time.Time) {
 		}
 	}
 	h.Lag = lag.Seconds()
-	if lag <= s.monitor.p.MaxLag {
+	awaitsLargeChange := hasLargeChange && lagging == "" && cause == nil
+	if lag <= s.monitor.p.MaxLag || awaitsLargeChange {
 		if unreplicated != nil && !h.Has(alarm.SQLiteLag) {
 			h.Raise(alarm.SQLiteLag, unreplicated)
 		}

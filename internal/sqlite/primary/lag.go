@@ -6,12 +6,20 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 )
 
-const maxSamples = 4096
+const (
+	maxSamples = 4096
+
+	// A change of largeFrames or more between two samples, such as a migration, may take frameAllowance for each frame.
+	largeFrames    = 256
+	frameAllowance = 10 * time.Millisecond
+	maxAllowance   = 30 * time.Minute
+)
 
 // sample says that the last commit was at wal from first until last.
 type sample struct {
 	wal         dbfile.WALPosition
 	first, last time.Time
+	large       int64 // frames that large changes have added since the sample before
 }
 
 // lagTracker compares samples of the local WAL with the uploads read back from the bucket.
@@ -19,6 +27,9 @@ type lagTracker struct {
 	pending  []sample // not known to be in the bucket, oldest first
 	uploaded dbfile.WALPosition
 	through  time.Time // every earlier commit is in the bucket
+
+	end        dbfile.WALPosition // at the last sample
+	progressed time.Time          // when a large change last made progress within its allowance
 }
 
 // observe records the WAL position at a time. The zero position means that it is unknown.
@@ -29,15 +40,44 @@ func (t *lagTracker) observe(wal dbfile.WALPosition, at time.Time) {
 	case n > 0 && t.pending[n-1].wal == wal:
 		t.pending[n-1].last = at
 	default:
-		t.pending = append(t.pending, sample{wal, at, at})
+		t.pending = append(t.pending, sample{wal, at, at, t.largeGrowth(wal)})
 	}
+	t.end = wal
 	if len(t.pending) == maxSamples { // merging neighbours can only overstate the lag
 		for i := range maxSamples / 2 {
 			a, b := t.pending[2*i], t.pending[2*i+1]
-			t.pending[i] = sample{b.wal, a.first, b.last}
+			t.pending[i] = sample{b.wal, a.first, b.last, a.large + b.large}
 		}
 		t.pending = t.pending[:maxSamples/2]
 	}
+}
+
+// largeGrowth returns the frames that were added since the last sample, or 0 if they are few or unknown.
+func (t *lagTracker) largeGrowth(wal dbfile.WALPosition) int64 {
+	frames := wal.Frames
+	if wal.Salt == t.end.Salt {
+		frames -= t.end.Frames
+	}
+	if t.end.Salt == 0 || frames < largeFrames {
+		return 0
+	}
+	return frames
+}
+
+// progress records that an upload or its verification has moved on.
+func (t *lagTracker) progress(at time.Time) {
+	var frames int64
+	for _, s := range t.pending {
+		frames += s.large
+	}
+	if t.lag(at) < min(time.Duration(frames)*frameAllowance, maxAllowance) {
+		t.progressed = at
+	}
+}
+
+// carriesLargeChange reports whether a large change is on its way, and has not stood still for longer than limit.
+func (t *lagTracker) carriesLargeChange(at time.Time, limit time.Duration) bool {
+	return at.Sub(t.progressed) <= limit
 }
 
 // confirm records that the bucket holds the WAL up to a position.

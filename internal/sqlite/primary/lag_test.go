@@ -68,3 +68,31 @@ func TestAlarmsWithinTenSeconds(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyALargeChangeThatMakesProgressMayLag(t *testing.T) {
+	const maxLag = 5 * time.Second
+	for name, c := range map[string]struct {
+		commits, frames int64
+		moves, asked    time.Duration
+		want            bool
+	}{
+		"a migration":          {1, 100_000, time.Minute, time.Minute, true},
+		"one in batches":       {100, 1000, time.Minute, time.Minute, true},
+		"one that stands":      {1, 100_000, time.Minute, time.Minute + 2*maxLag, false},
+		"one that crawls":      {1, 1000, time.Minute, time.Minute, false},
+		"one that never ends":  {1, 1 << 30, time.Hour, time.Hour, false},
+		"many ordinary writes": {1000, 100, time.Minute, time.Minute, false},
+	} {
+		var tracker lagTracker
+		start := time.Unix(1000, 0)
+		for commit := range c.commits + 1 {
+			tracker.observe(dbfile.WALPosition{Salt: 1, Frames: commit * c.frames}, start)
+		}
+		for d := time.Duration(0); d <= c.moves; d += time.Second {
+			tracker.progress(start.Add(d))
+		}
+		if tracker.carriesLargeChange(start.Add(c.asked), maxLag) != c.want {
+			t.Errorf("%s: got %v", name, !c.want)
+		}
+	}
+}

@@ -207,7 +207,7 @@ func (m *Monitor) sample() {
 	m.reading, m.walErr = time.Time{}, err
 	m.tracker.observe(wal, began)
 	m.usage.observeWriter(writer, wal, busy, began)
-	m.usage.observe(wal, began)
+	m.usage.observe(wal, m.tracker.carriesLargeChange(began, m.p.MaxLag), began)
 	if err != nil {
 		return
 	}
@@ -409,7 +409,7 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 		h.Raise(alarm.SQLiteUnwritable, m.unwritable)
 	}
 	m.usage.raise(&h, now)
-	if lag > m.p.MaxLag {
+	if lag > m.p.MaxLag && !m.tracker.carriesLargeChange(now, m.p.MaxLag) {
 		cause := errors.New("no error was reported")
 		switch {
 		case blocked > 0:
@@ -418,6 +418,8 @@ func (m *Monitor) healthAt(now time.Time) health.Health {
 			cause = errors.New("the host's CPU, disk or memory is too busy for the uploads")
 		case m.txid == 0:
 			cause = errors.New("the first snapshot is still being uploaded and verified")
+		case now.Sub(m.moved) < m.p.MaxLag:
+			cause = errors.New("the uploads make progress, but too slowly")
 		}
 		cause = cmp.Or(m.walErr, m.claimErr, m.syncErr, m.verifyErr, cause)
 		if m.locked {

@@ -205,7 +205,7 @@ func (u *uploader) supervise(ctx context.Context) {
 		u.stall.Progressed(now)
 		u.update(func() {
 			if u.syncErr == nil || u.busy && now.Sub(u.last) > litestream.ProbeAfter {
-				u.moved = now
+				u.recordProgress(now)
 			}
 		})
 	}
@@ -213,7 +213,10 @@ func (u *uploader) supervise(ctx context.Context) {
 	waits, explains := u.stall.WaitsForCPU(u.cpu.Lacks(pid, now), now)
 	u.hurry(waits)
 	if u.stall.Starved(explains || child.HasThreadIn(pid, child.WaitsForHost), now) {
-		u.update(func() { u.starved = now })
+		u.update(func() {
+			u.starved = now
+			u.tracker.progress(now)
+		})
 	}
 	u.stageBacklog(ctx, now)
 	if !u.stall.NeedsProbe(now) {

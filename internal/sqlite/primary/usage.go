@@ -36,8 +36,9 @@ type usage struct {
 	sealReader string // a process that connected while the file was sealed
 
 	writer               dbfile.Transaction
-	begun, written, seen time.Time // when it was first seen, last seen to write (plus its busy time since), and last seen
-	inherited            bool      // the last run ended with the alarm, and the lock has not been free since
+	begun, written, seen time.Time     // when it was first seen, last seen to write (plus its busy time since), and last seen
+	working              time.Duration // of the time since begun, in which it has written or has waited for the standby
+	inherited            bool          // the last run ended with the alarm, and the lock has not been free since
 }
 
 // observeWriter must precede observe, which records the last commit.
@@ -46,9 +47,10 @@ func (u *usage) observeWriter(t dbfile.Transaction, wal dbfile.WALPosition, busy
 	case u.inherited && u.seen.IsZero():
 		u.begun, u.written = now.Add(-idleWriterAfter), now
 	case !u.writer.Open || t.PID != u.writer.PID || wal != u.last:
-		u.begun, u.written, u.inherited = now, now, false
-	case !t.Written.Equal(u.writer.Written):
+		u.begun, u.written, u.working, u.inherited = now, now, 0, false
+	case t.Held || !t.Written.Equal(u.writer.Written): // a migration that makes progress may take as long as it needs
 		u.written = now
+		u.working += now.Sub(u.seen)
 	case busy: // any thread of the process may be the one that computes or waits for the disk, so this only pauses the count
 		u.written = u.written.Add(now.Sub(u.seen))
 	}
@@ -60,15 +62,16 @@ func (u *usage) writerIsQuiet() bool { return u.writer.Open && u.seen.Sub(u.writ
 
 // writerBlocks reports whether a transaction has had the write lock for too long.
 func (u *usage) writerBlocks() bool {
-	overdue := u.seen.Sub(u.written) > idleWriterAfter || u.seen.Sub(u.begun) > busyWriterAfter
+	overdue := u.seen.Sub(u.written) > idleWriterAfter || u.seen.Sub(u.begun)-u.working > busyWriterAfter
 	return u.writer.Open && (overdue || u.inherited)
 }
 
-func (u *usage) observe(wal dbfile.WALPosition, now time.Time) {
+// observe records the last commit. While a large change is uploaded, a long WAL is no sign of a reader.
+func (u *usage) observe(wal dbfile.WALPosition, uploading bool, now time.Time) {
 	if wal.Salt == 0 {
 		return
 	}
-	if wal.Frames < walAlarmFrames || wal.Salt != u.last.Salt {
+	if wal.Frames < walAlarmFrames || wal.Salt != u.last.Salt || uploading {
 		u.large = time.Time{}
 	} else if u.large.IsZero() {
 		u.large = now

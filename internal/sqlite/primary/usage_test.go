@@ -67,3 +67,25 @@ func TestOnlyTheSameLockOutlastsARestart(t *testing.T) {
 		}
 	}
 }
+
+func TestAMigrationThatMakesProgressIsNoLockHolder(t *testing.T) {
+	began := time.Now()
+	for name, c := range map[string]struct {
+		at   func(second int) dbfile.Transaction
+		want bool
+	}{
+		"writes":                {func(s int) dbfile.Transaction { return dbfile.Transaction{Open: true, Written: time.Unix(int64(s), 0)} }, false},
+		"waits for the standby": {func(int) dbfile.Transaction { return dbfile.Transaction{Open: true, Held: true} }, false},
+		"writes now and then": {func(s int) dbfile.Transaction {
+			return dbfile.Transaction{Open: true, Written: time.Unix(int64(s/5), 0)}
+		}, true},
+	} {
+		var u usage
+		for second := range 120 {
+			u.observeWriter(c.at(second), dbfile.WALPosition{}, false, began.Add(time.Duration(second)*time.Second))
+		}
+		if u.writerBlocks() != c.want {
+			t.Errorf("%s: got %v", name, !c.want)
+		}
+	}
+}

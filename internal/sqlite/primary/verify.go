@@ -56,7 +56,8 @@ func (m *Monitor) verifyNext(ctx context.Context) bool {
 	var reads sync.WaitGroup
 	for i := range count {
 		reads.Go(func() {
-			headers[i], errs[i] = m.auditor.Read(ctx, m.p.Replica.Increment(replica.Position{Epoch: m.Epoch.Number, TXID: txid + 1 + i}))
+			file := m.p.Replica.Increment(replica.Position{Epoch: m.Epoch.Number, TXID: txid + 1 + i})
+			headers[i], errs[i] = m.auditor.ReadWithProgress(ctx, file, func() { m.update(func() { m.recordProgress(time.Now()) }) })
 		})
 	}
 	reads.Wait()
@@ -81,6 +82,12 @@ func (m *Monitor) verifyNext(ctx context.Context) bool {
 		m.beatNow.Send()
 	}
 	return err == nil && !m.p.leaving.Load()
+}
+
+// recordProgress notes that a long transfer has moved on. The caller holds m.mu.
+func (m *Monitor) recordProgress(now time.Time) {
+	m.moved = now
+	m.tracker.progress(now)
 }
 
 // advance counts an upload as replicated, and reports whether it did. An upload that is found during a change of

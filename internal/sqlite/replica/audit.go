@@ -64,16 +64,28 @@ func (a *Auditor) Verified() []Verified {
 }
 
 // Read verifies one file and remembers the result.
-func (a *Auditor) Read(ctx context.Context, f File) (h ltx.Header, err error) {
+func (a *Auditor) Read(ctx context.Context, f File) (ltx.Header, error) {
+	return a.ReadWithProgress(ctx, f, func() {})
+}
+
+// ReadWithProgress is Read, and calls progress after every 256 pages.
+func (a *Auditor) ReadWithProgress(ctx context.Context, f File, progress func()) (h ltx.Header, err error) {
 	v := Verified{Key: f.Key, Modified: f.Modified, read: time.Now()}
 	read := func(visit ltxfile.Visitor) (_ ltx.Header, err error) {
-		h, v.Size, err = a.replica.ReadFile(ctx, f, visit)
+		pages := 0
+		h, v.Size, err = a.replica.ReadFile(ctx, f, func(h *ltx.Header, pgno uint32, page []byte) error {
+			pages++
+			if pages%256 == 0 {
+				progress()
+			}
+			return visit(h, pgno, page)
+		})
 		return h, err
 	}
 	if f.Min == 1 && a.Inspect != nil {
 		err = a.Inspect(ctx, f, read)
 	} else {
-		_, err = read(nil)
+		_, err = read(func(*ltx.Header, uint32, []byte) error { return nil })
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

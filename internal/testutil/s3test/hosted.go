@@ -50,6 +50,8 @@ type Behaviour struct {
 
 	// Latency is added to each request, half on its way there and half on its way back.
 	Latency time.Duration
+	// ByteCost is the time that each byte of an upload or a download takes.
+	ByteCost time.Duration
 	// Stalled holds every request until the stall ends or the client gives up.
 	Stalled bool
 	// EntryCost is the time that a listing needs for each old version or deleted key that it
@@ -160,6 +162,9 @@ func (h *Hosted) Sent() int64 {
 }
 
 func (h *Hosted) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.ContentLength != 0 {
+		r.Body = slowBody{r.Body, h}
+	}
 	if !h.delay(r) {
 		panic(http.ErrAbortHandler)
 	}
@@ -296,8 +301,18 @@ type hostedBody struct {
 	from *Hosted
 }
 
-func (b hostedBody) Read(p []byte) (int, error) {
+// slowBody has only the ByteCost of a hostedBody.
+type slowBody hostedBody
+
+func (b slowBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
+	behaviour, _ := b.from.current()
+	time.Sleep(time.Duration(n) * behaviour.ByteCost)
+	return n, err
+}
+
+func (b hostedBody) Read(p []byte) (int, error) {
+	n, err := slowBody(b).Read(p)
 	b.from.mu.Lock()
 	defer b.from.mu.Unlock()
 	if b.from.behaviour.Down {
