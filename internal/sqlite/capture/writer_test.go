@@ -82,10 +82,13 @@ func (w *walWriter) newPage(number uint32) string {
 }
 
 func (w *walWriter) checksum(s [2]uint32, data []byte) [2]uint32 {
-	var words binary.ByteOrder = binary.LittleEndian
 	if w.bigEndian {
-		words = binary.BigEndian
+		return checksumIn(binary.BigEndian, s, data)
 	}
+	return checksumIn(binary.LittleEndian, s, data)
+}
+
+func checksumIn(words binary.ByteOrder, s [2]uint32, data []byte) [2]uint32 {
 	for i := 0; i < len(data); i += 8 {
 		s[0] += words.Uint32(data[i:]) + s[1]
 		s[1] += words.Uint32(data[i+4:]) + s[0]
@@ -108,6 +111,9 @@ func (w *walWriter) publish() {
 	native.PutUint32(h[24:], w.published.sum[0])
 	native.PutUint32(h[28:], w.published.sum[1])
 	binary.BigEndian.PutUint64(h[32:], w.salt)
+	sum := checksumIn(native, [2]uint32{}, h[:40])
+	native.PutUint32(h[40:], sum[0])
+	native.PutUint32(h[44:], sum[1])
 	_, _ = w.index.WriteAt(slices.Concat(h, h, make([]byte, 40)), 0)
 }
 

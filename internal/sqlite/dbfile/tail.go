@@ -200,9 +200,6 @@ func (t *Tail) start() (indexHeader, error) {
 	if err != nil {
 		return h, err
 	}
-	if version := h.word(0); version != sqliteVersion {
-		return h, fmt.Errorf("the WAL index of %s has the unknown version %d", t.path, version)
-	}
 	var header [headerSize]byte
 	if _, err := t.main.ReadAt(header[:], 0); err != nil {
 		return h, fmt.Errorf("read the header of %s: %w", t.path, err)

@@ -60,16 +60,29 @@ func (h indexHeader) commits() uint32 { return h.word(indexChange) }
 
 func (h indexHeader) word(offset int) uint32 { return binary.NativeEndian.Uint32(h[offset:]) }
 
-// readIndexHeader waits for a writer that has updated only one of the copies.
+func (h indexHeader) checksum() WALChecksum {
+	return WALChecksum{}.add(binary.NativeEndian, h[:indexChecksum])
+}
+
+// isKnown reports whether the header has the layout that this package reads, which SQLite may change.
+func (h indexHeader) isKnown() bool {
+	return h.word(0) == sqliteVersion && h.checksum() == WALChecksum{h.word(indexChecksum), h.word(indexChecksum + 4)}
+}
+
+// readIndexHeader waits for a writer that has not finished both copies.
 func readIndexHeader(index *os.File) (indexHeader, error) {
+	problem := "has no valid header"
 	for range 20 {
 		header, valid, err := peekIndexHeader(index)
-		if valid || err != nil {
+		if valid && header.isKnown() || err != nil {
 			return header, err
+		}
+		if valid {
+			problem = "has an unknown format: upgrade holdfast, or use another build of SQLite"
 		}
 		_, _ = unix.Poll(nil, 1) // a simulated clock stands still while the caller holds a mutex
 	}
-	return indexHeader{}, fmt.Errorf("%s has no valid header", index.Name())
+	return indexHeader{}, fmt.Errorf("%s %s", index.Name(), problem)
 }
 
 // peekIndexHeader returns the zero header unless both copies are equal.
@@ -86,8 +99,7 @@ func peekIndexHeader(index *os.File) (header indexHeader, valid bool, err error)
 
 // write stores both copies of the header in SQLite's order, with their checksum. It needs the write lock.
 func (h indexHeader) write(index *os.File) error {
-	order := binary.NativeEndian
-	sum := WALChecksum{}.add(order, h[:indexChecksum])
+	order, sum := binary.NativeEndian, h.checksum()
 	order.PutUint32(h[indexChecksum:], sum[0])
 	order.PutUint32(h[indexChecksum+4:], sum[1])
 	if _, err := index.WriteAt(h[:], indexHeaderSize); err != nil {

@@ -82,7 +82,7 @@ func Start(c Config) (*Tracker, error) {
 		return nil, err
 	}
 	t := &Tracker{
-		Config: c, root: root, listed: make(chan struct{}), started: make(chan struct{}), storeNow: routine.NewSignal(), watcher: newWatcher(),
+		Config: c, root: root, listed: make(chan struct{}), started: make(chan struct{}), storeNow: routine.NewSignal(), watcher: newWatcher(c.Root),
 		journal: Journal{}, byHash: map[string]Part{}, lost: map[string]bool{}, failures: map[string]error{}, uploads: newUploads(),
 	}
 	if t.gap != nil {

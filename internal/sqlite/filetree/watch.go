@@ -49,7 +49,7 @@ type openFile struct {
 	isNew bool // it has never been closed
 }
 
-func newWatcher() watcher {
+func newWatcher(root string) watcher {
 	w := watcher{
 		buffer: make([]byte, 64<<10), dirs: map[int32]string{}, watches: map[string]int32{},
 		children: map[string][]string{}, writing: map[string]openFile{}, unclosed: map[string]bool{},
@@ -57,8 +57,33 @@ func newWatcher() watcher {
 	var err error
 	if w.inotify, err = unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC); err != nil {
 		w.inotify, w.gap = -1, fmt.Errorf("holdfast cannot watch the directory's files (%w): raise the sysctl fs.inotify.max_user_instances, and restart holdfast", err)
+	} else if reportsClosesLate(w.inotify, root) {
+		w.gap = errors.New("the directory's file system does not report a closed file at once: move the directory to a local disk")
 	}
 	return w
+}
+
+// reportsClosesLate tests that an event is queued before its call returns, which inotify does not promise.
+// It leaves no watch and no event. A directory that it cannot watch is left to Tracker.list.
+func reportsClosesLate(inotify int, dir string) bool {
+	watch, err := unix.InotifyAddWatch(inotify, dir, unix.IN_CLOSE)
+	if err != nil {
+		return false
+	}
+	events := make([]byte, 4096)
+	defer func() {
+		_, _ = unix.InotifyRmWatch(inotify, uint32(watch))
+		_, _ = unix.Read(inotify, events)
+	}()
+	for range 100 { // a child that is just starting may share the descriptor
+		if f, err := os.Open(dir); err == nil {
+			_ = f.Close()
+		}
+		if n, _ := unix.Read(inotify, events); n > 0 {
+			return false
+		}
+	}
+	return true
 }
 
 func parentOf(name string) string {
