@@ -32,7 +32,7 @@ var (
 		Cause:    "A commit has waited longer than `--max-lag` for a verified upload.",
 		Meaning:  "The latest commits are not backed up. They exist only on the primary's disk, and on that of a synchronous standby.",
 		Action:   "Fix the cause in the message, and check with `holdfast sqlite status`.",
-		More:     "Expect this during the first snapshot of a large database.",
+		More:     "Expect this during the first snapshot of a large database. A migration [gets more time](reference/sqlite.md#lag-and-status).",
 		CausedBy: []Kind{"cannot_write"}})
 	SQLiteUnrestorable = defineSQLite(&SQLite, "not_restorable", Critical, Definition{
 		Cause:   "The first snapshot is pending, files in the bucket are missing or damaged, or the database is corrupt.",
@@ -66,7 +66,7 @@ var (
 		Action:  "Fix the cause in the message. If that is the disk or the file, `holdfast sqlite run` hands over once a standby is ready.",
 		More:    "Otherwise promote a standby, or restart the process that the message names."})
 	SQLiteWriteLock = defineSQLite(&SQLite, "write_locked", Critical, Definition{
-		Cause:   "A transaction has held the write lock for a minute, or for 10 s while its process was idle.",
+		Cause:   "A transaction has held the write lock for a minute without writing, or for 10 s while its process was idle.",
 		Meaning: "This loses no commits, but no other commit succeeds.",
 		Action:  "End the process that the message names, unless it is a migration."})
 	SQLiteWAL = defineSQLite(&SQLite, "wal_growing", Warning, Definition{
@@ -93,7 +93,7 @@ var (
 		Action:   "Check the host, and start holdfast there. It rejoins by itself.",
 		CausedBy: []Kind{"application_failing"}})
 	SQLiteReplicaDamaged = defineSQLite(&SQLiteDerived, "replica_damaged", Critical, Definition{
-		Cause:   "Files in the bucket were deleted or changed. The primary uploads a new snapshot, but earlier restore points may be gone.",
+		Cause:   "Files in the bucket were deleted or changed, or a standby [cannot verify its commit log](reference/sqlite.md#what-is-verified). The primary uploads a new snapshot, but earlier restore points may be gone.",
 		Meaning: "The live database is safe, and holdfast uploads a new snapshot. Earlier restore points may be gone for good.",
 		Action:  "Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.",
 		AtOnce:  true})
