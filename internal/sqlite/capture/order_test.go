@@ -158,7 +158,8 @@ func (r *rig) writes(gated bool, failAt int) func(func(), int64, int) bool {
 		} else {
 			call()
 		}
-		if failAt--; failAt == 0 && r.random.IntN(2) == 0 {
+		failAt--
+		if failAt == 0 && r.random.IntN(2) == 0 {
 			_, _ = r.wal.WriteAt(before, offset)
 		}
 		if r.random.IntN(20) == 0 {
@@ -270,7 +271,8 @@ func TestGateNeedsNoOrderOfWrites(t *testing.T) {
 			for range 60 {
 				excuses := r.step()
 				if r.isBroken && r.published == r.end {
-					if r.poll(); r.givenUp == nil {
+					r.poll()
+					if r.givenUp == nil {
 						t.Fatal("a broken chain was published, and the session goes on")
 					}
 				}

@@ -219,7 +219,8 @@ func (w *walWriter) flush(dirty []walFrame) bool {
 			return false
 		}
 		index := w.published.frames + int64(i)
-		if appended, w.frames[i].page = nil, f.page; w.repairFrom < 0 || index < w.repairFrom {
+		appended, w.frames[i].page = nil, f.page
+		if w.repairFrom < 0 || index < w.repairFrom {
 			w.repairFrom = index
 		}
 		if !w.put(w.offset(index)+24, []byte(f.page)) {

@@ -85,7 +85,8 @@ func (c *Checker) expect(at replica.Position, uploads map[string]Upload) (map[st
 			continue
 		}
 		last := slices.IndexFunc(h.changes, func(c change) bool { return c.To == u.At })
-		if h.behind = last < 0 && u.At != h.start(); h.behind {
+		h.behind = last < 0 && u.At != h.start()
+		if h.behind {
 			if err := h.explainAbsence(c.quiet > quietPings && c.covered >= h.begun); err != nil {
 				return nil, c.disagreement(name, err)
 			}

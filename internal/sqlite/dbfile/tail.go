@@ -204,7 +204,8 @@ func (t *Tail) start() (indexHeader, error) {
 	if _, err := t.main.ReadAt(header[:], 0); err != nil {
 		return h, fmt.Errorf("read the header of %s: %w", t.path, err)
 	}
-	if t.pageSize = pageSizeOf(header[:]); !isPageSize(t.pageSize) {
+	t.pageSize = pageSizeOf(header[:])
+	if !isPageSize(t.pageSize) {
 		return h, fmt.Errorf("%s is %w", t.path, ErrNotDatabase)
 	}
 	t.last, t.at, t.commits, t.offer, t.underWay, t.polls = h.end(), h.chain(), h.commits(), nil, false, 0

@@ -120,7 +120,7 @@ func (g *Gate) nextWrite() (*notification, Write, error) {
 		switch {
 		case errors.Is(err, errWithdrawn):
 		case err != nil:
-			return n, Write{Problem: err.Error()}, nil
+			return n, Write{Problem: err.Error()}, nil //nolint:nilerr // the Admit decides
 		case matters:
 			return n, w, nil
 		default:

@@ -335,8 +335,9 @@ func (p *Primary) markEnd() error {
 	if errors.Is(err, dbfile.ErrLocked) {
 		err = errkind.With(err, errUnmarked)
 	}
-	if p.pinnedAt > 0 {
-		err = cmp.Or(err, p.DB.Pin())
+	if p.pinnedAt > 0 { // also after a mark that has failed
+		pinErr := p.DB.Pin()
+		err = cmp.Or(err, pinErr)
 	}
 	return err
 }

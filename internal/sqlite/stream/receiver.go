@@ -115,7 +115,9 @@ func (r *Receiver) Start(ctx context.Context) {
 // Resume continues the last session, if its log was not retired. That needs no bucket. It begins no other session.
 func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) (resumed bool, err error) {
 	ticket, found := commitlog.ReadTicket(r.Dir)
-	if r.stop != nil || !found || ticket.Log != r.State().Log || r.State().Dispute != nil {
+	state := r.State()
+	mayContinue := found && ticket.Log == state.Log && state.Dispute == nil
+	if r.stop != nil || !mayContinue {
 		return false, nil
 	}
 	checker, err := r.checkStored()
