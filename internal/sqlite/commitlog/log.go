@@ -38,6 +38,7 @@ type segment struct {
 	*os.File
 	size, used int64
 	last       uint64 // the sequence number of its last record
+	unfilled   bool   // it was begun amid a large change, for which zeros would double the writes
 }
 
 // Create replaces any log in dir with an empty one.
@@ -52,7 +53,7 @@ func Create(dir, id string) (*Log, error) {
 		return nil, err
 	}
 	l := &Log{ID: id, dir: dir}
-	if err := l.roll(); err != nil {
+	if err := l.roll(false); err != nil {
 		l.Close()
 		return nil, err
 	}
@@ -85,7 +86,7 @@ func Reopen(dir, id string) (_ *Log, last uint64, err error) {
 	if len(l.segments) > 0 {
 		last = l.current().last
 	}
-	return l, last, l.roll()
+	return l, last, l.roll(false)
 }
 
 // adopt treats a segment as full. It removes one without records, whose creation may have been cut short.
@@ -149,17 +150,22 @@ func (l *Log) current() *segment { return l.segments[len(l.segments)-1] }
 
 // Append adds a record, which is durable after Flush. The log is unusable after an error.
 func (l *Log) Append(h Header, encoded []byte) error {
-	if s := l.current(); s.used+int64(len(encoded)) > s.size && s.last > 0 {
+	s := l.current()
+	isFull, isSmallChange := s.used+int64(len(encoded)) > s.size, h.First && h.Last
+	if (isFull || s.unfilled && isSmallChange) && s.last > 0 {
 		if err := l.Flush(); err != nil {
 			return err
 		}
-		if err := l.roll(); err != nil {
+		if err := l.roll(h.IsPart() && !h.First); err != nil {
 			return err
 		}
+		s = l.current()
 	}
-	s := l.current()
 	if _, err := s.WriteAt(encoded, s.used); err != nil {
 		return err
+	}
+	if h.IsPart() {
+		_ = unix.SyncFileRange(int(s.Fd()), s.used, int64(len(encoded)), unix.SYNC_FILE_RANGE_WRITE) // it only shortens the next flush
 	}
 	s.used, s.last = s.used+int64(len(encoded)), h.Sequence
 	if h.Kind == Mark {
@@ -178,7 +184,7 @@ func (l *Log) Flush() error {
 }
 
 // roll continues in a spare segment or a new one.
-func (l *Log) roll() error {
+func (l *Log) roll(unfilled bool) error {
 	header := []byte(format{version, l.ID}.firstLine())
 	if n := len(l.spare) - 1; n >= 0 {
 		s := l.spare[n]
@@ -194,20 +200,29 @@ func (l *Log) roll() error {
 	if err != nil {
 		return err
 	}
-	s := &segment{File: f, size: min(int64(firstSegment)<<min(l.created, 8), largestSegment), used: int64(len(header))}
+	s := &segment{File: f, size: min(int64(firstSegment)<<min(l.created, 8), largestSegment), used: int64(len(header)), unfilled: unfilled}
 	l.segments, l.created = append(l.segments, s), l.created+1
+	if err := s.begin(header); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(l.dir)
+}
+
+// begin writes a new segment's header and its zeros.
+func (s *segment) begin(header []byte) error {
+	if s.unfilled {
+		_, err := s.Write(header)
+		return err
+	}
 	block := make([]byte, 4096) // larger writes would leave large folios in the page cache, each of which a flush writes whole
 	copy(block, header)
 	for range s.size / int64(len(block)) {
-		if _, err := f.Write(block); err != nil {
+		if _, err := s.Write(block); err != nil {
 			return err
 		}
 		clear(block)
 	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(l.dir)
+	return s.Sync()
 }
 
 // Trim frees the segments that have no record after covered, as far as a flushed mark covers them too.
@@ -216,7 +231,7 @@ func (l *Log) Trim(covered uint64) {
 	for len(l.segments) > 1 && l.segments[0].last <= covered {
 		s := l.segments[0]
 		l.segments = l.segments[1:]
-		if len(l.spare) < spareSegments {
+		if len(l.spare) < spareSegments && !s.unfilled {
 			l.spare = append(l.spare, s)
 			continue
 		}

@@ -60,6 +60,9 @@ type Header struct {
 	Bypassed int64 // when the primary last found a program's commit that had not waited, in Unix nanoseconds; 0 if never
 }
 
+// IsPart reports whether the change continues in a later record.
+func (h Header) IsPart() bool { return !h.Last && (h.Kind == Pages || h.Kind == File) }
+
 // Record is one step of the stream.
 type Record struct {
 	Header

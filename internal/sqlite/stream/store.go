@@ -122,8 +122,7 @@ func (r *Receiver) store(records <-chan received, checker *commitlog.Checker, an
 		if err := r.log.Append(record.Header, record.encoded); err != nil {
 			return err
 		}
-		isPart := !record.Last && (record.Kind == commitlog.Pages || record.Kind == commitlog.File)
-		r.last, unflushed = record.Sequence, unflushed || !isPart
+		r.last, unflushed = record.Sequence, unflushed || !record.IsPart()
 		if len(records) > 0 {
 			continue
 		}
