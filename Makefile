@@ -70,8 +70,8 @@ deps-test: .tools/litestream-$(LITESTREAM_VERSION) .tools/versitygw-$(VERSITYGW_
 demo: deps-debian build ## compare three setups through a power cut (about 3 minutes)
 	@scripts/demo
 
-# OPTIONAL names the programs that may be missing. No script here can install these two.
-override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28 schemas)
+# OPTIONAL names the programs that may be missing. No script here can install these.
+override OPTIONAL := $(sort $(OPTIONAL) rqlited asyncpg-0.28 schemas old-sqlite)
 export OPTIONAL
 
 test: deps-test build lint-linux docs-check ## lint, unit tests, and a test of each operation that can lose data

@@ -191,6 +191,16 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 	}
 }
 
+// isSQLiteBefore compares a version such as 3.40.1 with the numbers of another.
+func isSQLiteBefore(t *testing.T, version string, other ...int) bool {
+	t.Helper()
+	var major, minor, patch int
+	if _, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch); err != nil {
+		t.Fatalf("read the SQLite version %q: %v", version, err)
+	}
+	return slices.Compare([]int{major, minor, patch}, other) < 0
+}
+
 // SQLite before 3.50.2 commits this transaction with frames that have no salt and no checksum.
 func TestCommitWithoutChecksumsReachesTheBucket(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -211,7 +221,7 @@ func TestCommitWithoutChecksumsReachesTheBucket(t *testing.T) {
 			}
 			a := f.startLarge(hosts, 0)[0]
 			f.check(first.send(fmt.Sprintf(bankSettings+bankSchema, "FULL", bankAccounts)))
-			if version := a.firstValue("SELECT version FROM driver"); version >= "3.50.2" {
+			if version := a.firstValue("SELECT version FROM driver"); !isSQLiteBefore(t, version, 3, 50, 2) {
 				testenv.SkipMissing(t, "old-sqlite", "Debian's Python has SQLite "+version)
 			}
 			f.check(first.send(broken))
