@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -60,28 +61,96 @@ func TestRecordCommitLog(t *testing.T) {
 	}
 }
 
-// A promotion applies the commits that only the standby's log has. It first waits out the primary's lease of 5 s.
-func TestReleasedCommitLog(t *testing.T) {
+// eachChoice runs test for the releases that have name, once for each thing that a person can do with a log of 1.1.
+func eachChoice(t *testing.T, name string, test func(t *testing.T, r released.Release, apply bool)) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
-	released.EachWith(t, "sqlite-log", func(t *testing.T, r released.Release) {
-		_, standby := onDirectory(t).restoreHosts(r.Copy(t, "sqlite-log"))
+	released.EachWith(t, name, func(t *testing.T, r released.Release) {
+		t.Run("applied", func(t *testing.T) { test(t, r, true) })
+		t.Run("left out", func(t *testing.T) { test(t, r, false) })
+	})
+}
+
+// promoteWithOldLog requires that promote refuses a log of 1.1, and then gives its consent. The bucket has
+// the rows a and b, and the log also c and d. It returns what promote has printed.
+func (h *host) promoteWithOldLog(path string, apply bool) string {
+	h.Helper()
+	h.run(4, "holdfast 1.1 wrote the commit log", "promote", path)
+	h.run(4, "Add --apply-log", "promote", path)
+	h.run(1, "add --allow-data-loss", "promote", path, "--apply-log")
+	h.has("a b ")
+
+	args, wantText, wantRows := []string{"promote", path, "--allow-data-loss"}, "may be lost", "a b "
+	if apply {
+		args, wantText, wantRows = append(args, "--apply-log"), "was applied, and the result passed the integrity check", "a b c d "
+	}
+	out := string(h.run(0, wantText, args...))
+	if strings.Contains(out, "Nothing was lost") || strings.Contains(out, "Every acknowledged commit") {
+		h.Errorf("promote vouches for a log that it could not verify:\n%s", out)
+	}
+	h.logged("lossless=false")
+	h.has(wantRows)
+	h.isIntact()
+	return out
+}
+
+// keptOldLog requires that the state directory has one kept log with the original's records, and returns its path.
+func (h *host) keptOldLog(stateDir string, original []byte) string {
+	h.Helper()
+	kept, err := filepath.Glob(filepath.Join(stateDir, "commits.old-*"))
+	h.check(err)
+	if len(kept) != 1 {
+		h.Fatalf("kept logs: %q", kept)
+	}
+	if !bytes.Equal(h.firstSegment(kept[0]), original) {
+		h.Errorf("%s differs from the log that the release wrote", kept[0])
+	}
+	return kept[0]
+}
+
+// firstSegment returns the first file of the commit log in dir.
+func (h *host) firstSegment(dir string) []byte {
+	h.Helper()
+	records, err := os.ReadFile(filepath.Join(dir, "0"))
+	h.check(err)
+	return records
+}
+
+// Only the standby's log has the last commits. A promotion first waits out the primary's lease of 5 s.
+func TestReleasedCommitLog(t *testing.T) {
+	eachChoice(t, "sqlite-log", func(t *testing.T, r released.Release, apply bool) {
+		s := onDirectory(t)
+		_, standby := s.restoreHosts(r.Copy(t, "sqlite-log"))
+		stateDir := standby.db + "-holdfast"
+		original := standby.firstSegment(stateDir + "/commits")
 		standby.follow().logged("following")
-		standby.promote()
-		standby.has("a b c d ")
+
+		out := standby.promoteWithOldLog(standby.db, apply)
+		if kept := standby.keptOldLog(stateDir, original); !apply && !strings.Contains(out, "It is kept in "+kept) {
+			t.Errorf("promote does not name %s:\n%s", kept, out)
+		}
+		standby.run(0, "", "sync", standby.db)
+		s.restored().has(standby.rows())
 	})
 }
 
 func TestReleasedCommitLogOfADirectory(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	t.Parallel()
-	released.EachWith(t, "sqlite-log-directory", func(t *testing.T, r released.Release) {
+	eachChoice(t, "sqlite-log-directory", func(t *testing.T, r released.Release, apply bool) {
 		s := onDirectory(t)
 		_, standby := s.restoreHosts(r.Copy(t, "sqlite-log-directory"))
 		dir := filepath.Dir(standby.db)
+		stateDir := filepath.Join(dir, ".holdfast/catalog.db-holdfast")
+		original := standby.firstSegment(stateDir + "/commits")
 		standby.start("follow", s.url, dir).logged("following")
-		standby.run(0, "", "promote", dir)
-		standby.has("a b c d ")
+
+		standby.promoteWithOldLog(dir, apply)
+		standby.keptOldLog(stateDir, original)
+		if !apply {
+			if present(standby.beside("new.db").db) || present(standby.beside("upload.txt").db) {
+				t.Error("the new primary has files that only the log could give")
+			}
+			return
+		}
 		standby.beside("new.db").has("x ")
 		if got := standby.contentsOf("upload.txt"); got != "contents" {
 			t.Errorf("upload.txt has %q", got)
@@ -89,17 +158,19 @@ func TestReleasedCommitLogOfADirectory(t *testing.T) {
 	})
 }
 
-// A new host takes over from the log that the standby has stored in the bucket.
+// A new host finds the log that the standby has stored in the bucket.
 func TestReleasedStoredCommitLog(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	t.Parallel()
-	released.EachWith(t, "sqlite-log/stored", func(t *testing.T, r released.Release) {
+	eachChoice(t, "sqlite-log/stored", func(t *testing.T, r released.Release, apply bool) {
 		s, files := onDirectory(t), r.Copy(t, "sqlite-log")
 		s.copyFiles(files+"/bucket", s.dir)
 		s.copyFiles(files+"/stored/.", s.dir)
 		h := s.host().follow()
 		h.receives("b")
-		h.promote()
-		h.has("a b c d ")
+
+		h.promoteWithOldLog(h.db, apply)
+		h.stop()
+		if logs, _ := filepath.Glob(s.dir + "/holdfast/logs/*"); len(logs) != 1 {
+			t.Errorf("the bucket has the logs %q", logs)
+		}
 	})
 }
