@@ -97,6 +97,9 @@ var parts = map[string]part{
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
 			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
 		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
+		{"readiness rests on proof", in("e2e/sqlite", `PlantedBugsOfTheGateAreCaught ApplicationThatBypassesTheGateIsNotReady CronJobKeepsReadinessAndIsNotCalledSafe
+			UncoveredDatabaseEndsReadiness`)},
+		{"commits of SQLite before 3.50.2 that lack checksums", in("e2e/sqlite", "CommitWithoutChecksumsReachesTheBucket")},
 		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
 			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
 		{"who may take over", in("e2e/sqlite", `StandbyThatWasGivenUpNeedsConsent/killed SpareReplacesTheStandby PrimaryThatLostItsTailWaitsForTheStandby
@@ -126,8 +129,9 @@ var parts = map[string]part{
 			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
 		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
-		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheGate ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
+		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheGate UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
+		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
 	}},
 
 	"manual": {parallel: 1, guards: []guard{
