@@ -41,10 +41,11 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 			}
 		}
 
+		followsWAL := !from.Before(released.V1_1) // 1.0 compares all pages, and writes no outline for a later increment
 		upgradeAgent(t, upgraded)
 		upgraded.Binary = current
 		c.AwaitHealthy()
-		backUp(true, false, "--incremental") // on a parent of the earlier release
+		backUp(true, followsWAL, "--incremental") // on a parent of the earlier release
 		backUp(true, true, "--incremental")
 		verify()
 		backUp(false, false)
@@ -54,7 +55,7 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 
 		switchover(c, upgraded)
 		c.AwaitHealthy()
-		backUp(true, false, "--incremental") // by the earlier release
+		backUp(true, followsWAL, "--incremental") // by the earlier release
 		verify()
 		former := earlier.Incarnation()
 		upgraded.MustRun("reinit", earlier.Name)
