@@ -167,10 +167,15 @@ func TestReleasedStoredCommitLog(t *testing.T) {
 		h := s.host().follow()
 		h.receives("b")
 
-		h.promoteWithOldLog(h.db, apply)
+		out := h.promoteWithOldLog(h.db, apply)
 		h.stop()
-		if logs, _ := filepath.Glob(s.dir + "/holdfast/logs/*"); len(logs) != 1 {
-			t.Errorf("the bucket has the logs %q", logs)
+		logs, err := filepath.Glob(s.dir + "/holdfast/logs/*")
+		s.check(err)
+		if len(logs) != 1 {
+			t.Fatalf("the bucket has the logs %q", logs)
+		}
+		if !apply && !strings.Contains(out, "It is kept in file://"+logs[0]) {
+			t.Errorf("promote does not name %s:\n%s", logs[0], out)
 		}
 	})
 }

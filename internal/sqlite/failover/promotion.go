@@ -24,7 +24,7 @@ type Promotion struct {
 	// Ungated is when a program last committed without waiting for that standby, if that was shortly before the failure.
 	// Nothing then proves that no commit was lost.
 	Ungated time.Time `json:"ungated_commit_at,omitzero"`
-	// KeptLog is the path of a commit log that could not be verified. It was left out, unless AppliedLog is set.
+	// KeptLog is the path or URL of a commit log that could not be verified. It was left out, unless AppliedLog is set.
 	KeptLog    string `json:"kept_log,omitempty"`
 	AppliedLog bool   `json:"applied_unverified_log,omitempty"`
 

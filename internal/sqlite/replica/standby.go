@@ -110,6 +110,9 @@ func (r *Replica) StoreLog(ctx context.Context, id string, log io.Reader) error 
 	return r.plain.Put(ctx, logsDir+id, log)
 }
 
+// LogURL returns where StoreLog puts a log.
+func (r *Replica) LogURL(id string) string { return r.URL() + "/" + logsDir + id }
+
 // HasLog reports whether StoreLog has succeeded.
 func (r *Replica) HasLog(ctx context.Context, id string) (bool, error) {
 	logs, err := r.List(ctx, logsDir+id, "")

@@ -82,6 +82,9 @@ func (s *Standby) findTail(ctx context.Context, succession failover.Succession, 
 		return errkind.Refuse("%s", s.ExplainUnusableLog(succession, err))
 	}
 	s.keepsLog = succession.Standby.Log == s.Receiver.State().Log
+	if !s.keepsLog && succession.LogStored {
+		result.KeptLog = s.Replica.LogURL(succession.Standby.Log)
+	}
 	if !request.ApplyLog {
 		s.Log.Warn("going on without the commit log", "error", err)
 		s.dropTail()
