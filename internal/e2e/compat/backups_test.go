@@ -2,6 +2,7 @@ package compat
 
 import (
 	"encoding/json"
+	"os"
 	"strings"
 	"testing"
 
@@ -42,8 +43,11 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 		}
 
 		followsWAL := !from.Before(released.V1_1) // 1.0 compares all pages, and writes no outline for a later increment
+		follows := countFollows(t, upgraded)
 		upgradeAgent(t, upgraded)
 		upgraded.Binary = current
+		// Status is healthy sooner if this agent led Raft. A backup that it starts then is cancelled, and the primary takes it.
+		c.Await("the new agent to follow", func(api.Status) bool { return countFollows(t, upgraded) > follows })
 		c.AwaitHealthy()
 		backUp(true, followsWAL, "--incremental") // on a parent of the earlier release
 		backUp(true, true, "--incremental")
@@ -62,4 +66,11 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 		earlier.AwaitRebuild(former)
 		c.AwaitHealthy()
 	})
+}
+
+// countFollows returns how often a member's agents have begun to follow a primary.
+func countFollows(t *testing.T, n *clustertest.Node) int {
+	log, err := os.ReadFile(n.LogFile())
+	must(t, err)
+	return strings.Count(string(log), `msg="follow `)
 }
