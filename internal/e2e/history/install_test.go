@@ -47,7 +47,7 @@ func (h *history) bootstrap() {
 	if h.start.required {
 		flags[1] = "required"
 	}
-	if binary == currentBuild { // releases know no such value
+	if h.installed().release != released.V1 { // 1.0 knows no such value
 		flags = append(flags, "--archive", "none")
 	}
 	for range h.start.members {
