@@ -128,7 +128,7 @@ var parts = map[string]part{
 		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
 			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
-		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
+		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules LargeMigrationRaisesNoAlarm Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
 		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheGate UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
