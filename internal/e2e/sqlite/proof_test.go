@@ -166,6 +166,7 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 	t.Parallel()
 	for kind, c := range map[string]struct{ name, mode string }{
 		"percent": {"100%.db", "WAL"}, "rollback journal": {"a#b.db", "DELETE"}, "hidden": {".data/app.db", "WAL"}, "no extension": {"tenants/one", "WAL"},
+		"hidden with a journal": {".state.db", "DELETE"}, "named like a backup": {"ledger.old", "DELETE"}, "no extension and a journal": {"tenants/two", "DELETE"},
 	} {
 		t.Run(kind, func(t *testing.T) {
 			name, mode := c.name, c.mode
@@ -188,6 +189,31 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 			f.dieInSilence(a)
 			f.losesNothing(a)
 		})
+	}
+}
+
+// A closed database with a rollback journal is whole as a plain file, and a backup never counts as a database.
+func TestExportsAndBackupsAreCoveredAsPlainFiles(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")
+	a := f.start(2)[0]
+	f.perform(a, fmt.Sprintf("VACUUM INTO '%s'", a.beside("copy.bak").db))
+	if strings.Contains(a.output(), "commits cannot wait") {
+		t.Fatalf("a backup has ended readiness:\n%s", a.output())
+	}
+
+	export := a.beside("exports/one")
+	f.check(os.MkdirAll(filepath.Dir(export.db), 0o700))
+	f.perform(a, fmt.Sprintf("ATTACH '%s' AS e; CREATE TABLE e.t (id INTEGER PRIMARY KEY, value); INSERT INTO e.t (value) VALUES ('exported'); DETACH e", export.db))
+	f.check(os.WriteFile(export.db+"-journal", nil, 0o600)) // as in a transaction that lasts until a scan
+	a.logged("cannot replicate a database")
+	f.check(os.Remove(export.db + "-journal"))
+	f.await("a synchronous standby", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 1 })
+	f.ready()
+	f.dieInSilence(a)
+	f.losesNothing(a).beside("exports/one").has("exported ")
+	if strings.Contains(a.output(), "msg=replicating file=exports/one") {
+		t.Error("a file with another name has become a member")
 	}
 }
 
@@ -214,7 +240,8 @@ func TestCommitWithoutChecksumsReachesTheBucket(t *testing.T) {
 			var first *teller
 			f.env, f.command = env, func(h *host) string {
 				c := &teller{requests: f.namedPipe(), answers: f.namedPipe()}
-				if c.lines = bufio.NewReader(c.answers); first == nil {
+				c.lines = bufio.NewReader(c.answers)
+				if first == nil {
 					first = c
 				}
 				return fmt.Sprintf("exec %s '%s' <'%s' >'%s'", driver, h.db, c.requests.Name(), c.answers.Name())

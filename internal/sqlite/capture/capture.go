@@ -61,13 +61,13 @@ type Files struct {
 	fed      *stream.Session // that feed sends to
 	feed     *filetree.Feed
 
-	covering  sync.Mutex       // keeps the reports of uncovered in order
-	uncovered map[string]error // by the path whose removal ends each
+	covering  sync.Mutex           // keeps the reports of uncovered in order
+	uncovered map[string]uncovered // by the path that is written
 }
 
 // New opens nothing yet.
 func New(c Config) *Files {
-	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}, uncovered: map[string]error{}}
+	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}, uncovered: map[string]uncovered{}}
 }
 
 // Close must follow that of the stream, and the end of this process's connections to the files. c may be nil.

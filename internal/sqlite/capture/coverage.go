@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
@@ -12,20 +13,62 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
-// admitUncovered handles a write to a file that cannot be a member. If that commits to a database in the directory,
-// it returns only once no standby is current: a copy as a plain file would lack the commits in the WAL. s may be nil.
+// plainRest is how long after its last commit a closed database with a rollback journal counts as a plain file again.
+const plainRest = 3 * time.Second
+
+// uncovered is a database that gets commits, and cannot be a member.
+type uncovered struct {
+	name      string
+	isWAL     bool
+	committed time.Time
+}
+
+// admitUncovered handles a write to a file that cannot be a member. If that commits to a database in the directory, it returns
+// only once no standby is current: a copy as a plain file lacks the commits in a WAL, and those since the last close. s may be nil.
 func (c *Files) admitUncovered(s *stream.Session, w gate.Write, database string) bool {
 	name, isIncluded := c.Tree.NameOf(database)
-	_, _, isFirstPage := dbfile.FirstPage(w.Data)
-	isCommit := w.Path != database || isFirstPage && layout.NamesDatabase(name)
-	if !isIncluded || !isCommit {
+	isWAL := w.Path != database
+	if !isIncluded || !isWAL && !c.commitsInPlace(w, name) {
 		return true
 	}
-	c.covering.Lock()
-	c.uncovered[w.Path] = fmt.Errorf("the database %s is not replicated, because %w", name, layout.ExplainName(name))
-	c.covering.Unlock()
-	c.reviewCoverage()
+	record := func() {
+		c.covering.Lock()
+		c.uncovered[w.Path] = uncovered{name, isWAL, time.Now()}
+		c.covering.Unlock()
+		c.reviewCoverage()
+	}
+	record()
+	defer record() // the wait may outlast plainRest
 	return s == nil || s.Await(failover.Uncovered)
+}
+
+// commitsInPlace reports whether a write is the first page of a commit with a rollback journal, and not that of a backup or an upload.
+func (c *Files) commitsInPlace(w gate.Write, name string) bool {
+	inWALMode, _, isFirstPage := dbfile.FirstPage(w.Data)
+	switch {
+	case !isFirstPage:
+		return false
+	case layout.NamesDatabase(name):
+		return true
+	case inWALMode: // it may be a member's file under another name, which must not be opened
+		return false
+	}
+	if counters, isSQLite := dbfile.ReadCounters(w.Path); isSQLite && !counters.ReplacesContents(w.Data) {
+		return true
+	}
+	var databases []*dbfile.DB
+	for _, member := range c.Members() {
+		if db := c.Member(member); db != nil {
+			databases = append(databases, db)
+		}
+	}
+	return layout.Exists(w.Path+"-journal") && !dbfile.BeginsBackup(w.Data, databases)
+}
+
+// isCured reports whether the file at path is gone, or is whole as a plain file.
+func (c *Files) isCured(path string, u uncovered) bool {
+	mayBePlain := !u.isWAL && !layout.NamesDatabase(u.name) && time.Since(u.committed) > plainRest
+	return !layout.Exists(path) || mayBePlain && !c.Tree.IsBeingWritten(u.name)
 }
 
 // reviewCoverage reports whether every database of the directory is covered.
@@ -35,10 +78,11 @@ func (c *Files) reviewCoverage() {
 	}
 	c.covering.Lock()
 	defer c.covering.Unlock()
-	maps.DeleteFunc(c.uncovered, func(path string, _ error) bool { return !layout.Exists(path) })
+	maps.DeleteFunc(c.uncovered, c.isCured)
 	if len(c.uncovered) == 0 {
 		c.Cover(c.Unreplicable())
 		return
 	}
-	c.Cover(c.uncovered[slices.Min(slices.Collect(maps.Keys(c.uncovered)))])
+	name := c.uncovered[slices.Min(slices.Collect(maps.Keys(c.uncovered)))].name
+	c.Cover(fmt.Errorf("the database %s is not replicated, because %w", name, layout.ExplainName(name)))
 }

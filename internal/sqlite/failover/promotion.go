@@ -27,6 +27,7 @@ type Promotion struct {
 	// KeptLog is the path or URL of a commit log that could not be verified. It was left out, unless AppliedLog is set.
 	KeptLog    string `json:"kept_log,omitempty"`
 	AppliedLog bool   `json:"applied_unverified_log,omitempty"`
+	NoLog      bool   `json:"no_log_to_apply,omitempty"` // although a person has asked for that
 
 	// FilesKept says that this host has every file beside the databases that the old primary's application had closed.
 	FilesKept bool `json:"files_kept"`
@@ -56,6 +57,8 @@ func (p Promotion) LogFate() string {
 	switch {
 	case p.AppliedLog:
 		return "The commit log of holdfast 1.1 was applied, and the result passed the integrity check. That check cannot see a wrong value, so check your latest data."
+	case p.NoLog:
+		return "There was no commit log to apply."
 	case p.KeptLog != "":
 		return fmt.Sprintf("The commit log could not be verified, so it was left out. It is kept in %s.", p.KeptLog)
 	}

@@ -530,7 +530,7 @@ func TestOwnFilesAreNotReportedWhileTheyArrive(t *testing.T) {
 	s, dir := newSite(t), t.TempDir()
 	var reported []string
 	m := &Mirror{Root: dir, Objects: s.Objects, Log: s.Log, IsMember: s.IsMember, Report: func(path string) { reported = append(reported, filepath.Base(path)) }}
-	for _, name := range []string{"a", "b", "own"} {
+	for _, name := range []string{"a", "b", "own", "backup.bak-shm"} {
 		s.write(dir, name, name)
 	}
 	for _, uploaded := range []string{"", "a", "b", "", ""} {

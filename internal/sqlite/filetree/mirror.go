@@ -14,6 +14,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -156,7 +157,9 @@ func (m *Mirror) reportOwn(names []string) {
 	}
 	for _, name := range names {
 		database := layout.DatabaseOf(name)
-		if m.IsMember(database) || layout.MayBeMember(database) && layout.IsDatabase(filepath.Join(m.Root, database)) {
+		path := filepath.Join(m.Root, name)
+		isLeftByReader := database != name && (strings.HasSuffix(name, "-shm") || layout.FileSize(path) == 0)
+		if isLeftByReader || m.IsMember(database) || layout.MayBeMember(database) && layout.IsDatabase(filepath.Join(m.Root, database)) {
 			continue
 		}
 		reported, sighted := m.own[name]

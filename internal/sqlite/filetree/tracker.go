@@ -305,6 +305,15 @@ func (t *Tracker) Gap() (err error) {
 	return err
 }
 
+// IsBeingWritten reports whether a file has changed since its last close.
+func (t *Tracker) IsBeingWritten(name string) (isOpen bool) {
+	t.update(func() {
+		t.catchUp()
+		_, isOpen = t.writing[name]
+	})
+	return isOpen
+}
+
 // Changes returns a number that rises with each file that is closed, other than a log. t may be nil.
 func (t *Tracker) Changes() uint64 {
 	if t == nil {

@@ -11,7 +11,7 @@ import (
 
 var (
 	errBehindLink = errors.New("holdfast does not follow symbolic links: move it into the directory, or mount its volume there")
-	errOtherName  = errors.New("in a subdirectory, its name must end in .db, .db3, .sqlite or .sqlite3")
+	ErrOtherName  = errors.New("in a subdirectory, its name must end in .db, .db3, .sqlite or .sqlite3")
 	ErrUnlisted   = errors.New("it may hold databases")
 )
 
@@ -87,6 +87,6 @@ func (t *treeSearch) classify(name string, link, linked bool) {
 	case link && !nested, owner != name && linked:
 		t.strays[owner] = errBehindLink
 	case owner != name && nested:
-		t.strays[owner] = errOtherName
+		t.strays[owner] = ErrOtherName
 	}
 }

@@ -183,8 +183,12 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 	names = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(names))), func(name string) bool { return s.strays[name] != nil })
 	for _, name := range slices.Concat(names, slices.Sorted(maps.Keys(s.strays))) { // a stray may be another name of a database
 		info, found, err := s.examine(name, members)
-		if stray := s.strays[name]; stray != nil {
+		switch stray, isListed := s.strays[name], known[name].Name != ""; {
+		case isListed && errors.Is(stray, layout.ErrOtherName): // 1.1 could adopt such a file, and the catalog needs it
+		case stray != nil:
 			found, err = found || errors.Is(stray, layout.ErrUnlisted), stray
+		case !isListed && !layout.NamesDatabase(name): // a stray whose journal is gone is a plain file again
+			continue
 		}
 		if !found && (known[name].Name == "" || info == nil) || slices.ContainsFunc(seen, func(other os.FileInfo) bool { return os.SameFile(info, other) }) {
 			continue

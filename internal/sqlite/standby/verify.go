@@ -71,7 +71,7 @@ func (s *Standby) findTail(ctx context.Context, succession failover.Succession, 
 		err = errLogGone
 	}
 	if err == nil {
-		result.Synchronous = needed
+		result.Synchronous, result.NoLog = needed, request.ApplyLog && s.log == nil
 		if needed && s.log.Bypassed().After(succession.Beat.Time.Add(-ungatedMemory)) {
 			result.Ungated = s.log.Bypassed()
 		}
