@@ -54,6 +54,13 @@ func (w *hostWatch) vouch(node string, now time.Time) {
 	}
 }
 
+// fitsSteadiness reports whether the last reports agree with a link that shows a fit standby. Otherwise they may be from before it recovered.
+func (w *hostWatch) fitsSteadiness(epoch uint64) bool {
+	return !slices.ContainsFunc(w.sightings(time.Now()), func(s replica.Sighting) bool {
+		return s.Automatic && (s.Blocker != "" || s.Role != replica.RoleStandby || s.Epoch != epoch)
+	})
+}
+
 // standbyPresence reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
 // hosts is the number of reports, and period the time between two calls.
 func (w *hostWatch) standbyPresence(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
@@ -85,7 +92,7 @@ func (m *Monitor) watchHosts(ctx context.Context) {
 	var nodes []string
 	for listed, pause := (time.Time{}), time.Duration(0); m.hostsNow.Await(ctx, pause); pause = m.timing.Report {
 		mayList := !m.isSteady() || time.Since(listed) >= host.SteadyList
-		if !mayList && len(nodes) == 1 { // the link shows that one
+		if !mayList && len(nodes) == 1 && m.p.hosts.fitsSteadiness(m.Epoch.Number) { // the link shows that one
 			m.readiness()
 			continue
 		}
