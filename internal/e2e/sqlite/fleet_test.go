@@ -113,6 +113,9 @@ func (f *fleet) start(size int) []*host {
 func (f *fleet) ready() (s replica.Status) {
 	f.Helper()
 	observer := f.host()
+	if !slices.ContainsFunc(f.hosts, func(h *host) bool { return h.program != f.program }) {
+		observer.program = f.program // today's status calls no hosts of a release ready
+	}
 	defer func() {
 		if f.Failed() {
 			f.Logf("last status: %+v", s)
