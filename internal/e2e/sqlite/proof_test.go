@@ -205,7 +205,7 @@ func TestExportsAndBackupsAreCoveredAsPlainFiles(t *testing.T) {
 	export := a.beside("exports/one")
 	f.check(os.MkdirAll(filepath.Dir(export.db), 0o700))
 	f.perform(a, fmt.Sprintf("ATTACH '%s' AS e; CREATE TABLE e.t (id INTEGER PRIMARY KEY, value); INSERT INTO e.t (value) VALUES ('exported'); DETACH e", export.db))
-	f.check(os.WriteFile(export.db+"-journal", nil, 0o600)) // as in a transaction that lasts until a scan
+	f.check(os.WriteFile(export.db+"-journal", make([]byte, 512), 0o600)) // as in a transaction that lasts until a scan
 	a.logged("cannot replicate a database")
 	f.check(os.Remove(export.db + "-journal"))
 	f.await("a synchronous standby", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 1 })
@@ -215,6 +215,44 @@ func TestExportsAndBackupsAreCoveredAsPlainFiles(t *testing.T) {
 	if strings.Contains(a.output(), "msg=replicating file=exports/one") {
 		t.Error("a file with another name has become a member")
 	}
+}
+
+func TestExcludedAndReadDatabasesKeepReadiness(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")
+	f.flags = append(f.flags, "--exclude", "cache")
+	a := f.start(2)[0]
+	for _, dir := range []string{"cache", "uploads"} {
+		f.check(os.Mkdir(a.beside(dir).db, 0o700))
+	}
+	a.beside("uploads/read").exec("PRAGMA journal_mode=WAL")
+	f.check(os.WriteFile(a.beside("uploads/read-wal").db, nil, 0o600)) // as a read-only connection leaves it
+	for _, name := range []string{"cache/blob", "cache/c.db"} {
+		f.perform(a.beside(name), "PRAGMA journal_mode=WAL; BEGIN; "+schema+"INSERT INTO t (value) VALUES ('cached'); COMMIT")
+	}
+	a.run(0, "", "sync", filepath.Dir(a.db))
+	f.restoredDirectory().beside("cache/c.db").has("cached ") // patterns do not apply to databases
+	f.ready()
+	if strings.Contains(a.output(), "cannot replicate") || strings.Contains(a.output(), "commits cannot wait") {
+		t.Errorf("the log has:\n%s", a.output())
+	}
+}
+
+// The script writes as SQLCipher does with a rollback journal.
+func TestEncryptedDatabaseEndsReadiness(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	const script = `import os, sys, time
+while not os.path.exists(sys.argv[1] + "-journal"): time.sleep(0.05)
+os.pwrite(os.open(sys.argv[1], os.O_RDWR | os.O_CREAT), os.urandom(4096), 0)
+time.sleep(1000)`
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")
+	f.command = func(h *host) string {
+		return fmt.Sprintf("/usr/bin/python3 -c '%s' '%s' & exec %s", script, h.beside("secret.db").db, f.application(h))
+	}
+	a := f.start(2)[0]
+	f.check(os.WriteFile(a.beside("secret.db-journal").db, nil, 0o600))
+	f.host().awaitStatus("secret.db is not replicated, because it is encrypted")
+	f.host().run(3, "Failover: not ready", "status", f.url)
 }
 
 // isSQLiteBefore compares a version such as 3.40.1 with the numbers of another.

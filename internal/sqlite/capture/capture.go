@@ -229,8 +229,12 @@ func (c *Files) Admit(s *stream.Session, w gate.Write) bool {
 		return s == nil || f.admit(s, w)
 	}
 	database, isWAL := strings.CutSuffix(w.Path, "-wal")
-	switch name, ours := c.nameOf(database); {
-	case !ours:
+	name, ours := c.nameOf(database)
+	if ours && isWAL && c.Tree != nil && c.Member(name) == nil {
+		c.Tree.Appeared(name + "-wal") // an excluded directory has no watch
+	}
+	switch {
+	case !ours, isEncryptedCommit(w):
 		return c.admitUncovered(s, w, database)
 	case s != nil && isWAL:
 		return c.named(name).admit(s, w)

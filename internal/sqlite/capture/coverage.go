@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,28 +19,44 @@ const plainRest = 3 * time.Second
 
 // uncovered is a database that gets commits, and cannot be a member.
 type uncovered struct {
-	name      string
-	isWAL     bool
-	committed time.Time
+	name       string
+	cause      error
+	endsClosed bool // it has a rollback journal, and is copied as a plain file
+	committed  time.Time
 }
 
 // admitUncovered handles a write to a file that cannot be a member. If that commits to a database in the directory, it returns
 // only once no standby is current: a copy as a plain file lacks the commits in a WAL, and those since the last close. s may be nil.
 func (c *Files) admitUncovered(s *stream.Session, w gate.Write, database string) bool {
 	name, isIncluded := c.Tree.NameOf(database)
-	isWAL := w.Path != database
-	if !isIncluded || !isWAL && !c.commitsInPlace(w, name) {
+	u := uncovered{name: name, cause: layout.ExplainName(name)}
+	switch {
+	case !isIncluded:
+		return true
+	case w.Path != database:
+	case isEncryptedCommit(w):
+		u.cause, u.endsClosed = errors.New("it is encrypted: move it out of the directory, or leave it out with --exclude"), true
+	case c.commitsInPlace(w, name):
+		u.endsClosed = !layout.NamesDatabase(name)
+	default:
 		return true
 	}
 	record := func() {
 		c.covering.Lock()
-		c.uncovered[w.Path] = uncovered{name, isWAL, time.Now()}
+		u.committed = time.Now()
+		c.uncovered[w.Path] = u
 		c.covering.Unlock()
 		c.reviewCoverage()
 	}
 	record()
 	defer record() // the wait may outlast plainRest
 	return s == nil || s.Await(failover.Uncovered)
+}
+
+// isEncryptedCommit reports whether a write is an unreadable first page, of a file that has a rollback journal.
+func isEncryptedCommit(w gate.Write) bool {
+	_, _, isReadable := dbfile.FirstPage(w.Data)
+	return w.Offset == 0 && !isReadable && layout.Exists(w.Path+"-journal")
 }
 
 // commitsInPlace reports whether a write is the first page of a commit with a rollback journal, and not that of a backup or an upload.
@@ -67,7 +84,7 @@ func (c *Files) commitsInPlace(w gate.Write, name string) bool {
 
 // isCured reports whether the file at path is gone, or is whole as a plain file.
 func (c *Files) isCured(path string, u uncovered) bool {
-	mayBePlain := !u.isWAL && !layout.NamesDatabase(u.name) && time.Since(u.committed) > plainRest
+	mayBePlain := u.endsClosed && time.Since(u.committed) > plainRest
 	return !layout.Exists(path) || mayBePlain && !c.Tree.IsBeingWritten(u.name)
 }
 
@@ -83,6 +100,6 @@ func (c *Files) reviewCoverage() {
 		c.Cover(c.Unreplicable())
 		return
 	}
-	name := c.uncovered[slices.Min(slices.Collect(maps.Keys(c.uncovered)))].name
-	c.Cover(fmt.Errorf("the database %s is not replicated, because %w", name, layout.ExplainName(name)))
+	u := c.uncovered[slices.Min(slices.Collect(maps.Keys(c.uncovered)))]
+	c.Cover(fmt.Errorf("the database %s is not replicated, because %w", u.name, u.cause))
 }

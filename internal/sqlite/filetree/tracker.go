@@ -283,6 +283,9 @@ func (t *Tracker) NameOf(path string) (name string, replicated bool) {
 	return name, inside && !t.ignores(name)
 }
 
+// Excludes reports whether a path is left out on purpose.
+func (t *Tracker) Excludes(name string) bool { return t.Exclude.covers(name) }
+
 // fail records why a path is not replicated.
 func (t *Tracker) fail(name string, err error) {
 	if t.failures[name] == nil {

@@ -86,7 +86,7 @@ func (t *treeSearch) classify(name string, link, linked bool) {
 	case ignoredName.MatchString(owner), DatabaseName.MatchString(owner):
 	case link && !nested, owner != name && linked:
 		t.strays[owner] = errBehindLink
-	case owner != name && nested:
+	case owner != name && nested && FileSize(filepath.Join(t.root, name)) > 0: // a reader leaves an empty WAL
 		t.strays[owner] = ErrOtherName
 	}
 }

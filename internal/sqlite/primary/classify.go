@@ -173,6 +173,7 @@ func (c *classifier) isPlainWith(name string, info fs.FileInfo, counters dbfile.
 	}
 	var hadJournal bool
 	c.update(func() { hadJournal = c.journals[name] })
+	hadJournal = hadJournal || layout.FileSize(path+"-wal") > 0 // no event shows one in an excluded directory
 	isUpload := strings.Contains(name, "/") && changeTime(info).After(c.began) && !hadJournal
 	inUse := known && counters.IsCommitAfter(last.counters) || dbfile.HasOrdinaryCommit(path) || !file.isBackup && hadJournal
 	plain := !inUse && (file.isBackup || isUpload || wasPlain)

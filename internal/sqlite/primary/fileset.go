@@ -185,6 +185,8 @@ func (s *fileSet) scan(ctx context.Context, kind scanKind) {
 		info, found, err := s.examine(name, members)
 		switch stray, isListed := s.strays[name], known[name].Name != ""; {
 		case isListed && errors.Is(stray, layout.ErrOtherName): // 1.1 could adopt such a file, and the catalog needs it
+		case !isListed && (stray != nil || !layout.MayBeMember(name)) && s.monitor.p.tree.Excludes(name):
+			continue
 		case stray != nil:
 			found, err = found || errors.Is(stray, layout.ErrUnlisted), stray
 		case !isListed && !layout.NamesDatabase(name): // a stray whose journal is gone is a plain file again

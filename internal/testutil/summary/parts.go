@@ -98,7 +98,7 @@ var parts = map[string]part{
 			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
 		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
 		{"readiness rests on proof", in("e2e/sqlite", `PlantedBugsOfTheGateAreCaught ApplicationThatBypassesTheGateIsNotReady CronJobKeepsReadinessAndIsNotCalledSafe
-			UncoveredDatabaseEndsReadiness ExportsAndBackupsAreCoveredAsPlainFiles`)},
+			UncoveredDatabaseEndsReadiness ExportsAndBackupsAreCoveredAsPlainFiles ExcludedAndReadDatabasesKeepReadiness EncryptedDatabaseEndsReadiness`)},
 		{"commits of SQLite before 3.50.2 that lack checksums", in("e2e/sqlite", "CommitWithoutChecksumsReachesTheBucket")},
 		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
 			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
