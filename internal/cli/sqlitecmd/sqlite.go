@@ -194,8 +194,8 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 	}
 	f.registerService(cmd)
 	cmd.Flags().BoolVar(&request.Planned, "planned", false, "fail unless the old primary hands over every commit")
-	cmd.Flags().BoolVar(&request.AllowDataLoss, "allow-data-loss", false, "give up the commits that this host may lack; power the old primary off first")
-	cmd.Flags().BoolVar(&request.ApplyLog, "apply-log", false, "with --allow-data-loss, apply a commit log of holdfast 1.1 if the result passes an integrity check")
+	cmd.Flags().BoolVar(&request.AllowDataLoss, "allow-data-loss", false, "give up missing commits; power the old primary off first")
+	cmd.Flags().BoolVar(&request.ApplyLog, "apply-log", false, "also apply a commit log of 1.1, and check the result")
 	cmd.MarkFlagsMutuallyExclusive("planned", "allow-data-loss")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd

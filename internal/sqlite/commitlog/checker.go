@@ -41,6 +41,8 @@ type Checker struct {
 	covered  uint64           // the standby's files have every change up to this record
 	at       replica.Position // of those files
 	quiet    int              // pings since the last record
+	pings    int              // in all
+	ended    bool             // see End
 }
 
 // history is what the log says about one database.

@@ -70,12 +70,13 @@ func TestCheckerComparesEachUpload(t *testing.T) {
 		quiet    int
 		want     string
 	}{
-		"equal":                 {4, []byte{0, 1, 2, 3}, []uint32{2, 3, 4}, 0, ""},
+		"equal":                 {4, []byte{0, 1, 2, 3}, []uint32{2, 3, 4}, undoPings, ""},
 		"behind the log":        {3, []byte{0, 1, 2, 0}, []uint32{2, 3}, 0, ""},
 		"ahead for a moment":    {5, []byte{0, 9, 2, 3}, []uint32{2, 3, 4}, quietPings, ""},
 		"ahead for good":        {5, []byte{0, 9, 2, 3}, []uint32{2, 3, 4}, quietPings + 1, "the commit log lacks"},
-		"another page":          {4, []byte{0, 1, 9, 3}, []uint32{2, 3, 4}, 0, "differ in page 3"},
-		"another size":          {4, []byte{0, 1, 2, 3, 0}, []uint32{2, 3, 4}, 0, "5 pages"},
+		"another page":          {4, []byte{0, 1, 9, 3}, []uint32{2, 3, 4}, undoPings, "differ in page 3"},
+		"an Undo may follow":    {4, []byte{0, 1, 2, 9}, []uint32{2, 3, 4}, undoPings - 1, ""},
+		"another size":          {4, []byte{0, 1, 2, 3, 0}, []uint32{2, 3, 4}, undoPings, "5 pages"},
 		"a page that it misses": {3, []byte{0, 1, 2, 9}, []uint32{2, 3, 4}, 0, "a change to page 4"},
 	} {
 		var checker Checker

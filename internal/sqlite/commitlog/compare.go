@@ -12,6 +12,9 @@ import (
 // quietPings is for how many pings a primary may send no record while the bucket has a commit that the log lacks.
 const quietPings = 100
 
+// undoPings is how many pings after an upload show that no Undo is due for the change that ends at its position.
+const undoPings = 3
+
 // Upload is a standby's database, which has the state that Litestream has read from the WAL by itself.
 type Upload struct {
 	At    dbfile.WALPosition // zero if it is unknown
@@ -25,7 +28,8 @@ type Upload struct {
 
 // comparison is how far a history has been compared with the bucket.
 type comparison struct {
-	seen dbfile.WALPosition // the last upload
+	seen      dbfile.WALPosition // the last upload
+	seenAfter int                // pings
 	// changed has the pages that the uploads have changed since the last comparison. It is nil if they are unknown.
 	changed map[uint32]bool
 	pages   uint32 // of the database at the last comparison
@@ -37,6 +41,14 @@ func (c *Checker) Ping() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.quiet++
+	c.pings++
+}
+
+// End says that no record follows, and that the log is about to be relied on. Compare then leaves no change for later.
+func (c *Checker) End() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ended = true
 }
 
 // Compare checks that the standby's databases, which have the bucket's data at a position, have what the log says.
@@ -79,7 +91,7 @@ func (c *Checker) expect(at replica.Position, uploads map[string]Upload) (map[st
 		isNews := u.At != h.seen
 		if isNews {
 			h.see(u)
-			c.quiet = 0
+			c.quiet, h.seenAfter = 0, c.pings
 		}
 		if !isNews && !h.behind || u.At.Frames <= 0 {
 			continue
@@ -90,6 +102,12 @@ func (c *Checker) expect(at replica.Position, uploads map[string]Upload) (map[st
 			if err := h.explainAbsence(c.quiet > quietPings && c.covered >= h.begun); err != nil {
 				return nil, c.disagreement(name, err)
 			}
+			continue
+		}
+		// A primary that stops sends no Undo, and another commit may then end where a failed one did.
+		mayHaveFailed := last >= 0 && last == len(h.changes)-1 && c.pings < h.seenAfter+undoPings
+		if mayHaveFailed && !c.ended {
+			h.behind = true
 			continue
 		}
 		if last >= 0 {

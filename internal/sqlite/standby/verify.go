@@ -119,6 +119,7 @@ func (s *Standby) openTail(ctx context.Context, succession failover.Succession, 
 	if err != nil {
 		return err
 	}
+	checker.End()
 	return checker.Compare(end.Position, uploads)
 }
 
