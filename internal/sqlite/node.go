@@ -76,25 +76,27 @@ func (n *node) createDirectory() {
 // Follow keeps a standby up to date, and runs it as the primary once it is promoted.
 func Follow(ctx context.Context, o Options) error {
 	o.follows = true
-	return run(ctx, o, func(n *node) error {
-		if n.Disk.Present() && n.Dir.Role == "" {
-			return errkind.Refuse("%s exists and is not a standby: move it away, or choose another path", n.Shown)
+	return run(ctx, o, func(n *node) error { return n.runFollow(ctx) })
+}
+
+func (n *node) runFollow(ctx context.Context) error {
+	if n.Disk.Present() && n.Dir.Role == "" {
+		return errkind.Refuse("%s exists and is not a standby: move it away, or choose another path", n.Shown)
+	}
+	for {
+		start := n.follow
+		if n.Disk.Present() && n.Dir.Role == replica.RolePrimary {
+			start = n.replicate
 		}
-		for {
-			start := n.follow
-			if layout.Exists(n.Path) && n.Dir.Role == replica.RolePrimary {
-				start = n.replicate
-			}
-			err := n.lead(ctx, start)
-			if !o.Rejoin || !errors.Is(err, host.ErrSuperseded) {
-				return err
-			}
-			n.ReportHealth(health.Starting)
-			if err := n.rejoin(ctx); err != nil {
-				return err
-			}
+		err := n.lead(ctx, start)
+		if !n.options.Rejoin || !errors.Is(err, host.ErrSuperseded) {
+			return err
 		}
-	})
+		n.ReportHealth(health.Starting)
+		if err := n.rejoin(ctx); err != nil {
+			return err
+		}
+	}
 }
 
 // run holds the lock and serves requests while role runs. If the state directory is deleted

@@ -123,6 +123,9 @@ func (h *simHost) powerOn() {
 	h.running.Go(func() {
 		for pause := h.upTo(time.Second); wait.Sleep(b.powered, pause); pause = time.Second {
 			b.run(owner)
+			var until time.Time
+			b.do(func() { until = b.stoppedUntil })
+			wait.Sleep(b.powered, time.Until(until))
 		}
 	})
 }
@@ -131,6 +134,14 @@ func (b *boot) run(owner replica.Owner) {
 	n := &node{Host: &host.Host{Disk: simDisk{b}, Clock: b.clock}, promotions: make(chan standby.Request)}
 	n.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Async: b.async}
 	n.Automatic = !b.follows || b.name == "host0"
+	if b.manual {
+		n.Automatic, n.FenceAfter, n.Stretch, n.options.Rejoin = false, 0, false, true
+	}
+	if b.noExec {
+		n.Exec = ""
+	}
+	var replicates bool
+	b.do(func() { replicates = b.manual && b.name == "host0" && !b.rejoins })
 	n.Owner = localfile.NewOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
 	var last statedir.State
 	var commitLog string
@@ -161,14 +172,26 @@ func (b *boot) run(owner replica.Owner) {
 	defer b.do(func() { b.listening = false })
 	n.SealAtStart(ctx)
 	b.do(func() { b.booted = true })
-	defer routine.Background(ctx, n.WatchPrimary)()
-	defer routine.Background(ctx, n.SendReports)()
-	role := n.runAutomatic
-	if !n.Automatic {
-		role = n.follow
+	role := func(ctx context.Context) error { return n.lead(ctx, n.replicate) }
+	if !replicates {
+		defer routine.Background(ctx, n.WatchPrimary)()
+		defer routine.Background(ctx, n.SendReports)()
+		role = n.runFollow
 	}
-	if err := role(ctx); err != nil && ctx.Err() == nil {
+	if n.Automatic {
+		role = n.runAutomatic
+	}
+	switch err := role(ctx); {
+	case err == nil, ctx.Err() != nil:
+	case !b.manual:
 		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
+	case errors.Is(err, localfile.ErrStale): // a person follows the advice to move the file away
+		b.change(func() {
+			b.archived = append(b.archived, b.db)
+			b.files = files{state: b.state, kept: b.kept}
+		})
+	case errors.Is(err, host.ErrSuperseded): // after any other error, the service manager tries again
+		b.do(func() { b.rejoins = true })
 	}
 }
 
@@ -678,7 +701,7 @@ func (b *boot) startApplication(p *primary.Primary, transact func(start int)) (*
 		if epoch < previous {
 			b.violate("epoch %d runs after epoch %d", epoch, previous)
 		}
-		if terms.Until == 0 {
+		if terms.Until == 0 && !b.manual {
 			b.violate("%s starts its application without a lease", b.name)
 		}
 		b.app, b.terms, b.killed, b.paused = p.Lease, terms, time.Time{}, time.Time{}

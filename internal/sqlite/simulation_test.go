@@ -98,6 +98,9 @@ func (w *world) checkCommits() {
 	if i := slices.IndexFunc(w.commits, func(c *commit) bool { return !kept[c] && !c.unsynced }); i >= 0 {
 		w.violate("commit %d is in no file", i)
 	}
+	if w.noExec { // requireOnePrimary compares the hosts
+		return
+	}
 	primary := w.starts[len(w.starts)-1].host.boot
 	for _, h := range w.hosts {
 		if b := h.boot; b.powered.Err() == nil && b.network == healthy && !primary.db.head.includes(b.db.head) {
@@ -189,74 +192,81 @@ func (w *world) loseDisk(victim *simHost) {
 	victim.powerOn()
 }
 
+// pick returns a number below n.
+func (w *world) pick(n int) int { return int(w.upTo(time.Duration(n - 1))) }
+
+// injectFault draws a fault or an operation, or ends the faults.
+func (w *world) injectFault(victim *simHost) {
+	switch w.pick(22) {
+	case 0:
+		victim.powerOff()
+		time.Sleep(w.upTo(10 * time.Second))
+		victim.powerOn()
+	case 1:
+		until := time.Now().Add(w.upTo(20 * time.Second))
+		w.do(func() { victim.frozen = until })
+	case 2:
+		route(faults[w.pick(len(faults))], w.hosts...)
+	case 3, 4:
+		route(faults[w.pick(len(faults))], victim)
+	case 5:
+		victim.restart()
+	case 6:
+		planned := w.pick(2) == 0
+		w.running.Go(func() { victim.promote(planned) })
+	case 7:
+		victim.damageReplica()
+	case 8:
+		w.do(func() { victim.full = true })
+	case 9:
+		fault := faults[w.pick(len(faults))]
+		w.do(func() { victim.peers = fault })
+	case 10:
+		if len(w.hosts) < 4 {
+			w.addHost()
+		}
+	case 11:
+		victim.ageEpoch()
+	case 12:
+		w.running.Go(victim.reload)
+	case 13:
+		cutLink(victim)
+		route(stall, victim)
+	case 14:
+		route(noUploads, victim)
+	case 15:
+		for _, h := range w.hosts {
+			h.powerOff()
+			time.Sleep(w.upTo(time.Duration(w.pick(2)) * time.Second))
+		}
+		for _, h := range w.hosts {
+			time.Sleep(w.upTo(6 * time.Second))
+			h.powerOn()
+		}
+	case 16:
+		w.loseDisk(victim)
+	default:
+		w.heal()
+	}
+}
+
 // randomFaults goes on until the primary has started three more times. A seed does not decide the
 // order of goroutines, so a fixed number of faults may cause no failover at all.
 func randomFaults(t *testing.T, seeds uint64, s setup) {
 	const leastFaults, mostFaults, leastStarts = 20, 200, 4
 	eachWith(t, seeds, s, func(t *testing.T, seed uint64, w *world, _ *simHost) {
-		pick := func(n int) int { return int(w.upTo(time.Duration(n - 1))) }
 		for n := 0; n < leastFaults || len(w.history()) < leastStarts; n++ {
 			if n == mostFaults {
 				t.Fatalf("%d faults are too mild to test anything: %d starts", n, len(w.history()))
 			}
-			victim := w.hosts[pick(len(w.hosts))]
-			if writers := w.writers(); len(writers) > 0 && pick(2) == 0 {
+			victim := w.hosts[w.pick(len(w.hosts))]
+			if writers := w.writers(); len(writers) > 0 && w.pick(2) == 0 {
 				victim = writers[0]
 			}
 			if s.directory {
 				w.changeDatabases(victim)
 			}
-			switch pick(22) {
-			case 0:
-				victim.powerOff()
-				time.Sleep(w.upTo(10 * time.Second))
-				victim.powerOn()
-			case 1:
-				until := time.Now().Add(w.upTo(20 * time.Second))
-				w.do(func() { victim.frozen = until })
-			case 2:
-				route(faults[pick(len(faults))], w.hosts...)
-			case 3, 4:
-				route(faults[pick(len(faults))], victim)
-			case 5:
-				victim.restart()
-			case 6:
-				planned := pick(2) == 0
-				w.running.Go(func() { victim.promote(planned) })
-			case 7:
-				victim.damageReplica()
-			case 8:
-				w.do(func() { victim.full = true })
-			case 9:
-				fault := faults[pick(len(faults))]
-				w.do(func() { victim.peers = fault })
-			case 10:
-				if len(w.hosts) < 4 {
-					w.addHost()
-				}
-			case 11:
-				victim.ageEpoch()
-			case 12:
-				w.running.Go(victim.reload)
-			case 13:
-				cutLink(victim)
-				route(stall, victim)
-			case 14:
-				route(noUploads, victim)
-			case 15:
-				for _, h := range w.hosts {
-					h.powerOff()
-					time.Sleep(w.upTo(time.Duration(pick(2)) * time.Second))
-				}
-				for _, h := range w.hosts {
-					time.Sleep(w.upTo(6 * time.Second))
-					h.powerOn()
-				}
-			case 16:
-				w.loseDisk(victim)
-			default:
-				w.heal()
-			}
+			w.injectFault(victim)
 			time.Sleep(w.upTo(12 * time.Second))
 		}
 		w.heal()

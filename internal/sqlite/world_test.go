@@ -59,6 +59,7 @@ type world struct {
 	violations []string
 
 	async, apart, checksAsync, follows bool    // see setup
+	manual, noExec                     bool    // likewise
 	logs                               string  // has the hosts' commit logs
 	numbers                            int     // of commits, also of those that have failed
 	protected                          int     // commits that were acknowledged beside a current standby
@@ -98,14 +99,16 @@ type simHost struct {
 	rate float64 // of its clock
 
 	// Guarded by world.mu.
-	network  network
-	frozen   time.Time // holdfast is paused until then; the application and the watchdog run
-	full     bool      // its disk
-	misreads int       // the number of its next uploads in which Litestream leaves the last commit out
-	peers    network   // its route to the other hosts
-	boots    int
-	disks    int // that were replaced
-	boot     *boot
+	network      network
+	frozen       time.Time // holdfast is paused until then; the application and the watchdog run
+	full         bool      // its disk
+	misreads     int       // the number of its next uploads in which Litestream leaves the last commit out
+	peers        network   // its route to the other hosts
+	rejoins      bool      // a person has replaced its `replicate` by `follow --rejoin`
+	stoppedUntil time.Time // holdfast does not start before then
+	boots        int
+	disks        int // that were replaced
+	boot         *boot
 }
 
 // setup says how the hosts run.
@@ -115,6 +118,8 @@ type setup struct {
 	checksAsync bool // and the oracle expects no loss all the same
 	apart       bool // the hosts cannot reach each other
 	follows     bool // every host but the first runs `follow`
+	manual      bool // the first runs `replicate`, the others `follow --rejoin`, and all have the defaults of those
+	noExec      bool // and none has --exec
 	cron        bool // a job on each host keeps committing
 	brokenSeals bool // and does so despite a seal
 	syncs       bool
@@ -126,6 +131,7 @@ func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	w := &world{began: time.Now(), ctx: ctx, random: rand.New(rand.NewPCG(seed, 1)), objects: map[string][]byte{}, beats: map[string]time.Time{}, imageIDs: map[image]uint32{}}
 	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
 	w.syncs, w.async, w.apart, w.checksAsync, w.follows, w.logs = s.syncs, s.async, s.apart, s.checksAsync, s.follows, testenv.Memory(t)
+	w.manual, w.noExec, w.unleased = s.manual, s.noExec, s.manual
 	if s.directory {
 		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
 	}
