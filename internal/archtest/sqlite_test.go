@@ -13,7 +13,7 @@ var sqliteLayers = [][]string{
 	{"errkind", "routine", "ltxfile", "gate"},
 	{"dbfile", "replica", "guard"},
 	{"failover", "plan", "layout", "health", "commitlog", "link", "bypass"},
-	{"statedir", "child", "application", "stream", "filetree"},
+	{"statedir", "child", "application", "shipping", "filetree"},
 	{"localfile", "litestream", "alerts", "capture", "guest"},
 	{"host"},
 	{"primary"},

@@ -22,9 +22,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -196,7 +196,7 @@ func runLocked(ctx context.Context, o Options, role func(*node) error) (err erro
 // prepareRoles follows the lock of the state directory.
 func (n *node) prepareRoles(commitLog string) {
 	n.Observer = failover.NewObserver(n.Replica, n.Clock, n.Dir.Node, n.FenceAfter)
-	n.Receiver = stream.NewReceiver(commitLog, n.Clock)
+	n.Receiver = shipping.NewReceiver(commitLog, n.Clock)
 	n.Newcomer.Store(n.Dir.Role == "")
 	n.ReportHealth(health.Starting)
 }

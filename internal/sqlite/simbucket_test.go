@@ -298,7 +298,7 @@ func TestAgedEpochContinuesWithoutATransfer(t *testing.T) {
 			w.do(func() { confirmations = w.confirmations })
 			time.Sleep(5 * time.Second)
 			e, beat := h.heartbeat(t)
-			if e.Number != before.Number+1 || beat.Linked || slices.ContainsFunc(beat.Streams, func(s replica.Stream) bool { return s.FirstTXID == 1 }) {
+			if e.Number != before.Number+1 || beat.NeedsBase || slices.ContainsFunc(beat.Streams, func(s replica.Stream) bool { return s.FirstTXID == 1 }) {
 				t.Errorf("seed %d: epoch %d after %d: %+v", seed, e.Number, before.Number, beat)
 			}
 			w.do(func() {

@@ -24,8 +24,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 )
 
 // In a world with directories, each host has real SQLite files, and runs the shipped code for the catalog,
@@ -59,13 +59,13 @@ func (d realDisk) FlushWALs() error { return simDisk{d.b}.FlushWALs() }
 
 // realSource is the shipped source. Its flush keeps saveDisk from losing a commit.
 type realSource struct {
-	stream.Source
+	shipping.Source
 	b *boot
 }
 
 func (s realSource) Flush() error { return simDisk{s.b}.FlushWALs() }
 
-func (w realWriter) Capture() stream.Source { return realSource{w.Writer.Capture(), w.b} }
+func (w realWriter) Capture() shipping.Source { return realSource{w.Writer.Capture(), w.b} }
 
 // pass stands for a write that the kernel holds at the gate. A simulated commit passes it afterwards, because a lock would stop the clock.
 func (w realWriter) pass(path string, offset int64, data []byte) bool {

@@ -19,8 +19,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -139,14 +139,14 @@ func routePeers(n network, hosts ...*simHost) {
 type simSource struct {
 	*boot
 	turn    chan struct{}
-	session *stream.Session
+	session *shipping.Session
 	sent    dbfile.WALPosition
 	offered *commit // the last record is of a commit that the file does not have yet
 	offerAt uint64
 	sums    map[dbfile.WALPosition]dbfile.WALChecksum // of the frames that were sent
 }
 
-func (w simWriter) Capture() stream.Source {
+func (w simWriter) Capture() shipping.Source {
 	return &simSource{boot: w.boot, turn: make(chan struct{}, 1)}
 }
 
@@ -155,7 +155,7 @@ func (s *simSource) lock() (unlock func()) {
 	return func() { <-s.turn }
 }
 
-func (s *simSource) Begin(session *stream.Session) (err error) {
+func (s *simSource) Begin(session *shipping.Session) (err error) {
 	defer s.lock()()
 	s.do(func() {
 		if s.committing != nil || session.HasEnded() {
@@ -171,7 +171,7 @@ func (s *simSource) Begin(session *stream.Session) (err error) {
 	return err
 }
 
-func (s *simSource) Poll(session *stream.Session) {
+func (s *simSource) Poll(session *shipping.Session) {
 	defer s.lock()()
 	if s.session == session {
 		s.catchUp()
@@ -214,7 +214,7 @@ func (s *simSource) send(db image) uint64 {
 	return sequence
 }
 
-func (s *simSource) Admit(session *stream.Session, _ gate.Write) bool {
+func (s *simSource) Admit(session *shipping.Session, _ gate.Write) bool {
 	unlock := s.lock()
 	if session == nil || s.session != session {
 		unlock()
@@ -229,7 +229,7 @@ func (s *simSource) Admit(session *stream.Session, _ gate.Write) bool {
 	return session.Await(sequence)
 }
 
-func (s *simSource) Settled(session *stream.Session) (uint64, bool) {
+func (s *simSource) Settled(session *shipping.Session) (uint64, bool) {
 	defer s.lock()()
 	if s.offered != nil {
 		return min(s.offerAt-1, session.Sent()), true

@@ -346,7 +346,7 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	for _, f := range s.Files {
 		fmt.Fprintf(w, "Database        %s, transaction %d, Litestream URL %s\n", termtext.Clean(f.Name), f.TXID, f.ReplicaURL)
 	}
-	if s.Linked && !s.Encrypted {
+	if s.NeedsBase && !s.Encrypted {
 		fmt.Fprintln(w, "                `litestream restore` fails until a running primary has copied the earlier epoch's files; `holdfast sqlite restore` works")
 	}
 	if s.Kept > 0 {

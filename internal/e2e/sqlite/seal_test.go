@@ -109,7 +109,7 @@ func sealNeverReachesTheBucket(f *fleet, megabytes int) {
 	a, b := hosts[0], hosts[1]
 	restoresAreWritable := func() {
 		f.Helper()
-		f.await("an epoch that Litestream can restore", func() bool { return !a.status().Linked })
+		f.await("an epoch that Litestream can restore", func() bool { return !a.status().NeedsBase })
 		f.restoredByLitestream().insert("own")
 		restored := f.restoredFiles()
 		for _, name := range f.files {

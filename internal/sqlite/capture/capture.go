@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 // reviewPeriod is the time between two looks for databases that have come or gone.
@@ -47,7 +47,7 @@ type Config struct {
 	IsBackupWrite func(name string, page []byte) bool
 }
 
-// Files implements stream.Source for one run of a primary.
+// Files implements shipping.Source for one run of a primary.
 type Files struct {
 	Config
 	gated atomic.Uint64
@@ -56,9 +56,9 @@ type Files struct {
 	byName   map[string]*file
 	byWAL    map[gate.FileID]*file
 	retired  []*dbfile.Tail
-	begun    *stream.Session // every member has a tail in it
+	begun    *shipping.Session // every member has a tail in it
 	reviewed time.Time
-	fed      *stream.Session // that feed sends to
+	fed      *shipping.Session // that feed sends to
 	feed     *filetree.Feed
 
 	covering  sync.Mutex           // keeps the reports of uncovered in order
@@ -108,7 +108,7 @@ func (c *Files) named(name string) (f *file) {
 	return f
 }
 
-func (c *Files) hasBegun(s *stream.Session) (begun bool) {
+func (c *Files) hasBegun(s *shipping.Session) (begun bool) {
 	c.update(func() { begun = c.begun == s })
 	return begun
 }
@@ -125,8 +125,8 @@ func (c *Files) nameOf(path string) (name string, ours bool) {
 // Gated returns the number of commits of this process's application that have passed the gate.
 func (c *Files) Gated() uint64 { return c.gated.Load() }
 
-// Begin implements stream.Source.
-func (c *Files) Begin(s *stream.Session) error {
+// Begin implements shipping.Source.
+func (c *Files) Begin(s *shipping.Session) error {
 	c.reviewCoverage()
 	if err := c.beginFeed(s); err != nil {
 		return err
@@ -141,7 +141,7 @@ func (c *Files) Begin(s *stream.Session) error {
 }
 
 // beginFeed precedes the databases, because their commits wait for the files.
-func (c *Files) beginFeed(s *stream.Session) error {
+func (c *Files) beginFeed(s *shipping.Session) error {
 	if c.Tree == nil || c.feedOf(s) != nil {
 		return nil
 	}
@@ -159,7 +159,7 @@ func (c *Files) beginFeed(s *stream.Session) error {
 }
 
 // feedOf returns nil if no other files are sent in a session.
-func (c *Files) feedOf(s *stream.Session) (feed *filetree.Feed) {
+func (c *Files) feedOf(s *shipping.Session) (feed *filetree.Feed) {
 	c.update(func() {
 		if c.fed == s {
 			feed = c.feed
@@ -168,8 +168,8 @@ func (c *Files) feedOf(s *stream.Session) (feed *filetree.Feed) {
 	return feed
 }
 
-// Poll implements stream.Source.
-func (c *Files) Poll(s *stream.Session) {
+// Poll implements shipping.Source.
+func (c *Files) Poll(s *shipping.Session) {
 	var review bool
 	c.update(func() {
 		if review = c.Directory && c.begun == s && time.Since(c.reviewed) > reviewPeriod; review {
@@ -190,8 +190,8 @@ func (c *Files) Poll(s *stream.Session) {
 	}
 }
 
-// Settled implements stream.Source.
-func (c *Files) Settled(s *stream.Session) (sequence uint64, ok bool) {
+// Settled implements shipping.Source.
+func (c *Files) Settled(s *shipping.Session) (sequence uint64, ok bool) {
 	sequence = s.Sent() // first, because a file is unsettled before it appends
 	for _, f := range c.list() {
 		switch state := f.progress.Load(); {
@@ -205,7 +205,7 @@ func (c *Files) Settled(s *stream.Session) (sequence uint64, ok bool) {
 	return sequence, true
 }
 
-// Flush implements stream.Source.
+// Flush implements shipping.Source.
 func (c *Files) Flush() error {
 	c.Tree.SyncPending()
 	var failures []error
@@ -215,8 +215,8 @@ func (c *Files) Flush() error {
 	return errors.Join(failures...)
 }
 
-// Admit implements stream.Source.
-func (c *Files) Admit(s *stream.Session, w gate.Write) bool {
+// Admit implements shipping.Source.
+func (c *Files) Admit(s *shipping.Session, w gate.Write) bool {
 	switch {
 	case w.Move != nil:
 		return s == nil || c.admitOpen(s, w.Move.To)
@@ -245,7 +245,7 @@ func (c *Files) Admit(s *stream.Session, w gate.Write) bool {
 }
 
 // admitOpen lets the application write a file only once the standby knows of it. If the contents do not follow, the next primary can then say so.
-func (c *Files) admitOpen(s *stream.Session, path string) bool {
+func (c *Files) admitOpen(s *shipping.Session, path string) bool {
 	name, isReplicated := c.Tree.NameOf(path)
 	if !isReplicated || c.feedOf(s) == nil {
 		return true
@@ -256,13 +256,13 @@ func (c *Files) admitOpen(s *stream.Session, path string) bool {
 }
 
 // unprotect lets a write continue only once the bucket no longer calls the standby current.
-func unprotect(s *stream.Session, gap error) bool {
+func unprotect(s *shipping.Session, gap error) bool {
 	s.Unprotect(gap)
 	return s.Await(failover.Uncovered)
 }
 
 // admitFirstPage catches a commit that has no frames. The next session begins when the bucket has that file, which is then in WAL mode.
-func (c *Files) admitFirstPage(s *stream.Session, w gate.Write, name string) bool {
+func (c *Files) admitFirstPage(s *shipping.Session, w gate.Write, name string) bool {
 	if db := c.Member(name); db != nil && !isLost(db) { // a checkpoint
 		return true
 	}
@@ -284,7 +284,7 @@ func isLost(db *dbfile.DB) bool {
 
 // awaitMember holds a write to whatever has replaced a database, until the primary has let that one go.
 // Usually the primary stops instead, and the standby takes over with every acknowledged commit.
-func (c *Files) awaitMember(s *stream.Session, name string) {
+func (c *Files) awaitMember(s *shipping.Session, name string) {
 	for db := c.Member(name); db != nil && isLost(db) && !s.HasEnded(); db = c.Member(name) {
 		time.Sleep(reviewPeriod / 10)
 	}

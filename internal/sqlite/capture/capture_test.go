@@ -24,7 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -34,9 +34,9 @@ type pair struct {
 	*testing.T
 	dir, path string
 	pageSize  int
-	sender    *stream.Sender
+	sender    *shipping.Sender
 	files     *Files
-	receiver  *stream.Receiver
+	receiver  *shipping.Receiver
 	gated     chan func()            // runs on the thread behind the gate
 	failing   atomic.Bool            // the next commit fails after the standby has it
 	restore   atomic.Pointer[func()] // the descriptors after that
@@ -108,15 +108,15 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 	config.Member = func(n string) *dbfile.DB { return map[string]*dbfile.DB{name: db}[n] }
 	files := New(config)
 	p.files = files
-	p.sender = stream.NewSender(stream.Config{
+	p.sender = shipping.NewSender(shipping.Config{
 		Replica: r, Clock: guard.Clock, Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Instance: "a", Lease: noLease{}, Changed: func() {},
 		RequireNoClaim: func(context.Context) error { return nil },
 		Secure:         func(context.Context) (replica.Position, error) { return p.upload(bucketTail) },
 	})
 	p.sender.Start(files)
-	p.receiver = stream.NewReceiver(filepath.Join(p.dir, "commits"), guard.Clock)
-	p.receiver.Peer = stream.Peer{
-		Node: "b", Rank: func() stream.Rank { return stream.TakesOver }, Primary: func() *replica.Link { return &replica.Link{} },
+	p.receiver = shipping.NewReceiver(filepath.Join(p.dir, "commits"), guard.Clock)
+	p.receiver.Peer = shipping.Peer{
+		Node: "b", Rank: func() shipping.Rank { return shipping.TakesOver }, Primary: func() *replica.Link { return &replica.Link{} },
 		Dial: func(context.Context, *replica.Link) (net.Conn, error) {
 			near, far := net.Pipe()
 			go func() {

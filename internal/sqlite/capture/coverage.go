@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 // plainRest is how long after its last commit a closed database with a rollback journal counts as a plain file again.
@@ -27,7 +27,7 @@ type uncovered struct {
 
 // admitUncovered handles a write to a file that cannot be a member. If that commits to a database in the directory, it returns
 // only once no standby is current: a copy as a plain file lacks the commits in a WAL, and those since the last close. s may be nil.
-func (c *Files) admitUncovered(s *stream.Session, w gate.Write, database string) bool {
+func (c *Files) admitUncovered(s *shipping.Session, w gate.Write, database string) bool {
 	name, isIncluded := c.Tree.NameOf(database)
 	u := uncovered{name: name, cause: layout.ExplainName(name)}
 	switch {

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 // maxWhole is the size of the largest new database that the stream carries. A larger one reaches the standby through the bucket.
@@ -28,8 +28,8 @@ type file struct {
 	turn       chan struct{} // a lock for the rest; a wait for a sync.Mutex would stop the simulator's clock
 	tail       *dbfile.Tail
 	wal        gate.FileID
-	session    *stream.Session // that the tail's position belongs to
-	failed     bool            // that session lacks a commit
+	session    *shipping.Session // that the tail's position belongs to
+	failed     bool              // that session lacks a commit
 	record     commitlog.Record
 	last       uint64        // the sequence number of the last finished change
 	origin     dbfile.Origin // of the change in record
@@ -41,7 +41,7 @@ type file struct {
 
 // progress is what a mark must know about a file.
 type progress struct {
-	session   *stream.Session
+	session   *shipping.Session
 	starting  bool
 	unsettled uint64 // the first record of a change that other connections may not see yet, or 0
 }
@@ -50,11 +50,11 @@ func (f *file) lock()   { f.turn <- struct{}{} }
 func (f *file) unlock() { <-f.turn }
 
 // begin starts at the end of a database that the session's first mark will find in the bucket.
-func (f *file) begin(s *stream.Session) error {
+func (f *file) begin(s *shipping.Session) error {
 	f.lock()
 	defer f.unlock()
 	if s.HasEnded() {
-		return stream.ErrEnded
+		return shipping.ErrEnded
 	}
 	if f.session == s {
 		return nil
@@ -88,7 +88,7 @@ func (f *file) open() error {
 }
 
 // sendWhole starts a database that is new, or that has a new WAL.
-func (f *file) sendWhole(s *stream.Session) error {
+func (f *file) sendWhole(s *shipping.Session) error {
 	if db := f.files.Member(f.name); db != nil && isLost(db) {
 		return dbfile.ErrReplaced
 	}
@@ -103,7 +103,7 @@ func (f *file) sendWhole(s *stream.Session) error {
 }
 
 // settle follows each use of the tail.
-func (f *file) settle(s *stream.Session, err error) {
+func (f *file) settle(s *shipping.Session, err error) {
 	if err != nil && !errors.Is(err, dbfile.ErrReplaced) {
 		f.failed = true
 		s.Break(fmt.Errorf("read the commits of %s: %w", f.path, err))
@@ -115,7 +115,7 @@ func (f *file) settle(s *stream.Session, err error) {
 }
 
 // poll skips a file that the gate is reading. With review, it also looks whether the file has come or gone.
-func (f *file) poll(s *stream.Session, review bool) {
+func (f *file) poll(s *shipping.Session, review bool) {
 	select {
 	case f.turn <- struct{}{}:
 		defer f.unlock()
@@ -144,7 +144,7 @@ func (f *file) poll(s *stream.Session, review bool) {
 }
 
 // forget drops a database that was deleted or renamed.
-func (f *file) forget(s *stream.Session) {
+func (f *file) forget(s *shipping.Session) {
 	if f.session == s {
 		_, _ = s.Append(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Delete}, File: f.name}) // otherwise the session has ended
 	}
@@ -160,7 +160,7 @@ func (f *file) forget(s *stream.Session) {
 }
 
 // admit handles a write to the WAL.
-func (f *file) admit(s *stream.Session, w gate.Write) bool {
+func (f *file) admit(s *shipping.Session, w gate.Write) bool {
 	if db := f.files.Member(f.name); db != nil {
 		db.SetHeld(true)
 		defer db.SetHeld(false)
@@ -185,12 +185,12 @@ func (f *file) admit(s *stream.Session, w gate.Write) bool {
 }
 
 // offer returns the last record of the commit that w ends, or 0 if w need not wait.
-func (f *file) offer(s *stream.Session, w gate.Write) (sequence uint64, err error) {
+func (f *file) offer(s *shipping.Session, w gate.Write) (sequence uint64, err error) {
 	f.lock()
 	defer f.unlock()
 	switch {
 	case s.HasEnded():
-		return 0, stream.ErrEnded
+		return 0, shipping.ErrEnded
 	case f.session == s && f.failed:
 		return 0, dbfile.ErrMissedCommits
 	case f.session == s && f.wal == w.File:

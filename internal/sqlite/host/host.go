@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 // Host is the one process that manages a database file or a directory: what all its roles share.
@@ -35,7 +35,7 @@ type Host struct {
 	Dial          link.Dialer
 	LinkKey       string
 	LinkAddresses []string
-	Receiver      *stream.Receiver
+	Receiver      *shipping.Receiver
 
 	// These are nil unless it runs `run`.
 	Guest   *guest.Guest

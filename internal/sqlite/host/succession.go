@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
@@ -107,7 +107,7 @@ func lastCommits(s failover.Succession) string {
 
 // RequireSilent fails if the primary that wrote beat still answers on its link.
 func (n *Host) RequireSilent(ctx context.Context, e *replica.Epoch, beat replica.Heartbeat) error {
-	if beat.State == replica.Stopped || !stream.Runs(ctx, n.Dial, beat.Link, lifeProbeLimit) {
+	if beat.State == replica.Stopped || !shipping.Runs(ctx, n.Dial, beat.Link, lifeProbeLimit) {
 		return nil
 	}
 	return errkind.Refuse("%s holds epoch %d of %s and %w, although it does not reach the bucket: repair that, or stop it first", e.Host, e.Number, n.Replica.URL(), ErrRunning)

@@ -74,7 +74,7 @@ func (m *Monitor) StoreLink(ctx context.Context) error {
 	}
 	ctx, cancel := m.connected(ctx)
 	defer cancel()
-	err := m.p.Replica.Link(ctx, m.Epoch.Number, l.Base, l.increment)
+	err := m.p.Replica.PointTo(ctx, m.Epoch.Number, l.Base, l.increment)
 	if errors.Is(err, replica.ErrDamaged) {
 		m.ReportDamage(err)
 	}

@@ -142,7 +142,7 @@ func (m *Monitor) run(ctx context.Context) {
 func (m *Monitor) report() replica.Heartbeat {
 	beat := m.p.writer.Heartbeat(m)
 	app := m.p.service.State(time.Now())
-	beat.Automatic, beat.Linked, beat.Exits, beat.Unanswered = m.p.Automatic, m.isLinked(), app.Exits, app.Starting
+	beat.Automatic, beat.NeedsBase, beat.Exits, beat.Unanswered = m.p.Automatic, m.isLinked(), app.Exits, app.Starting
 	beat.Link = m.p.describeLink()
 	beat.Entering = beat.State == replica.Running && m.p.Lease.LastPause().Lasts() // or the standbys would wait for a primary that only writes heartbeats
 	return beat

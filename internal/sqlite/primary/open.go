@@ -192,7 +192,7 @@ func (p *Primary) announce(ctx context.Context, t Tenure) error {
 		return replica.Heartbeat{
 			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.Automatic, Unanswered: p.HealthURL != "",
 			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,
-			Linked: last.Linked, Exits: last.Exits, Link: p.describeLink(),
+			NeedsBase: last.NeedsBase, Exits: last.Exits, Link: p.describeLink(),
 			Period: timing.Heartbeat.Seconds(), Poll: timing.Poll.Seconds(), StopTimeout: p.StopTimeout.Seconds(),
 		}
 	})

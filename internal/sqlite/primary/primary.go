@@ -24,7 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 const (
@@ -65,7 +65,7 @@ type Primary struct {
 	monitor         *Monitor
 	keeper          *failover.Keeper
 	Lease           *child.Lease
-	sender          *stream.Sender
+	sender          *shipping.Sender
 	capture         *capture.Files    // nil without a stream
 	tree            *filetree.Tracker // nil for a single file
 	moves           moves
@@ -251,7 +251,7 @@ func (p *Primary) begin(ctx context.Context, t Tenure) error {
 		m.files.previous, m.files.previousThrough, m.files.bases = t.previous.Streams, t.previous.Through, t.Bases
 	}
 	m.buildOn(t.Bases[""])
-	m.linked = len(t.Bases) > 0 || t.previous.Linked
+	m.linked = len(t.Bases) > 0 || t.previous.NeedsBase
 	next, err := p.enter(ctx, t, m)
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -222,7 +222,7 @@ func (p *Primary) adoptReplacements(ctx context.Context) error {
 	}
 	p.Log.Warn("the application has replaced its database, which becomes the newest state; `holdfast sqlite restore --to-time` brings the old one back",
 		"paths", paths)
-	p.sender.Protect(stream.Gate, ErrStateReplaced) // or the standby would take over with the old state
+	p.sender.Protect(shipping.Gate, ErrStateReplaced) // or the standby would take over with the old state
 	giveUp, cancel := context.WithTimeout(context.Background(), secureLimit)
 	defer cancel()
 	_ = wait.Until(giveUp, failover.PingPeriod/10, func() bool { return !p.sender.MayHaveCurrentStandby() }) // if it takes over, the new files are kept

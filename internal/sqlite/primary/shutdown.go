@@ -152,7 +152,7 @@ func (p *Primary) shutDown(why ending) error {
 		return fmt.Errorf("the last commits may be only in %s; start again to upload them: %w", p.Shown, err)
 	}
 	p.StoppedCleanly = beat.Complete
-	if beat.Linked && why == (ending{}) && request.Standbys != plan.MayTakeOver {
+	if beat.NeedsBase && why == (ending{}) && request.Standbys != plan.MayTakeOver {
 		p.Log.Warn("`litestream restore` cannot read this epoch until the next primary has copied its base; `holdfast sqlite restore` can", "epoch", m.Epoch.Number)
 	}
 	p.Log.Info("stopped", "epoch", m.Epoch.Number, "txid", beat.TXID, "complete", beat.Complete)

@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -31,11 +31,11 @@ const (
 
 var errUnsupervised = errors.New("it runs without --exec")
 
-func (p *Primary) newSender(lease time.Duration) *stream.Sender {
+func (p *Primary) newSender(lease time.Duration) *shipping.Sender {
 	if p.Automatic { // the other commands cannot pause their application, so it must not depend on a short lease
 		lease = failover.LinkLease(lease)
 	}
-	return stream.NewSender(stream.Config{
+	return shipping.NewSender(shipping.Config{
 		Replica: p.Replica, Clock: p.Clock, Log: p.Log, Instance: p.Dir.Owner.Instance, Lease: p.Lease, LinkLease: lease,
 		Secure: func(ctx context.Context) (replica.Position, error) { return p.current.Load().secured(ctx) },
 		RequireNoClaim: func(ctx context.Context) error {
@@ -79,7 +79,7 @@ func (p *Primary) startStream() {
 		return
 	}
 	if p.Async {
-		p.sender.Protect(stream.Gate, stream.ErrAsynchronous)
+		p.sender.Protect(shipping.Gate, shipping.ErrAsynchronous)
 	}
 	p.sender.Start(p.writer.Capture())
 }
@@ -128,12 +128,12 @@ func (p *Primary) execServer() func(net.Conn) {
 }
 
 // Capture returns the source of the stream.
-func (w localWriter) Capture() stream.Source {
+func (w localWriter) Capture() shipping.Source {
 	w.capture = capture.New(capture.Config{
 		Root: w.Shown, Directory: w.Directory != nil, Tree: w.tree, IsBackupWrite: w.isBackupWrite,
 		Bypassed:     func(c bypass.Commit) { routine.Offer(w.bypasses, c) },
 		Unreplicable: func() error { return w.current.Load().files.unreplicable() },
-		Cover:        func(gap error) { w.sender.Protect(stream.Coverage, gap) },
+		Cover:        func(gap error) { w.sender.Protect(shipping.Coverage, gap) },
 		Members:      func() []string { return w.current.Load().memberNames() },
 		Member:       func(name string) *dbfile.DB { return w.current.Load().memberDB(name) },
 	})
@@ -172,9 +172,9 @@ func (w localWriter) watchBypasses(app *guard.Application, exited <-chan struct{
 	gated := w.capture.Gated()
 	isProven := func() bool { return w.capture.Gated() > gated }
 	awaitProof := func(gap error) (proven bool) {
-		w.sender.Protect(stream.Gate, gap)
+		w.sender.Protect(shipping.Gate, gap)
 		if proven = wait.Until(ctx, failover.PingPeriod, isProven) == nil; proven {
-			w.sender.Protect(stream.Gate, nil)
+			w.sender.Protect(shipping.Gate, nil)
 		}
 		return proven
 	}
@@ -189,10 +189,10 @@ func (w localWriter) watchBypasses(app *guard.Application, exited <-chan struct{
 		if f.Unsure {
 			return awaitProof(f)
 		}
-		w.sender.Protect(stream.Gate, f)
+		w.sender.Protect(shipping.Gate, f)
 		return false
 	})
 	if err != nil {
-		w.sender.Protect(stream.Gate, err)
+		w.sender.Protect(shipping.Gate, err)
 	}
 }

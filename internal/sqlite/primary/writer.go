@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -35,7 +35,7 @@ type Writer interface {
 	StartLitestream() (*child.Process, error)
 	SyncLitestream(ctx context.Context, upload bool) (txid uint64, err error)
 	// Capture precedes Spawn, which has the application's writes pass Admit.
-	Capture() stream.Source
+	Capture() shipping.Source
 	Spawn() (*child.Process, error)
 	// Flush gives up after patience without progress.
 	Flush(patience time.Duration) error
@@ -101,9 +101,9 @@ func (w localWriter) Spawn() (*child.Process, error) {
 	switch {
 	case w.Async:
 	case guarded.Ungated != nil:
-		w.sender.Protect(stream.Gate, fmt.Errorf("%w; allow that, or choose --async on every host", guarded.Ungated))
+		w.sender.Protect(shipping.Gate, fmt.Errorf("%w; allow that, or choose --async on every host", guarded.Ungated))
 	default:
-		w.sender.Protect(stream.Gate, nil)
+		w.sender.Protect(shipping.Gate, nil)
 		go w.watchBypasses(guarded, app.Done())
 	}
 	if w.Precede != nil {

@@ -17,13 +17,13 @@ import (
 )
 
 // An epoch or a stream can begin with the files of an earlier one, its base, in place of a snapshot. It then
-// continues the base's TXIDs. A link stands for those files until the store has copied them. See DESIGN.md.
+// continues the base's TXIDs. A pointer stands for those files until the store has copied them. See DESIGN.md.
 
 const (
 	// copyLevel takes the copies of increments, because Litestream compacts nothing out of it.
 	copyLevel = 3
 
-	maxLinks     = 8   // in a row
+	maxPointers  = 8   // in a row
 	minScattered = 200 // files; a busy epoch needs nearly that many by itself
 	maxBaseFiles = 4000
 )
@@ -31,15 +31,15 @@ const (
 // ErrTooScattered means that a base would make restores slow.
 var ErrTooScattered = errors.New("the earlier epochs have too many files")
 
-// Base is the content of a link, and of the record that outlasts it.
+// Base is the content of a pointer, and of the record that outlasts it.
 type Base struct {
 	Version int `json:"version"`
 	Position
 	Stream uint64 `json:"stream,omitempty"` // in a directory
 }
 
-// isLink reports whether f is a link. It has the name of a snapshot from transaction 0, which keeps Litestream from uploading one.
-func (f File) isLink() bool { return f.Min == 0 && f.Level == SnapshotLevel }
+// isPointer reports whether f is a pointer. It has the name of a snapshot from transaction 0, which keeps Litestream from uploading one.
+func (f File) isPointer() bool { return f.Min == 0 && f.Level == SnapshotLevel }
 
 func (r *Replica) fileKey(epoch uint64, level int, first, last uint64) string {
 	return fmt.Sprintf("%s%d/%s", r.levels(epoch), level, ltx.FormatFilename(ltx.TXID(first), ltx.TXID(last)))
@@ -61,7 +61,7 @@ func (r *Replica) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	return r.Bucket.Get(ctx, key)
 }
 
-// Trusted returns the base's files that the heartbeat of its epoch has verified, for the auditor of a replica that links to it.
+// Trusted returns the base's files that the heartbeat of its epoch has verified, for the auditor of a replica that points to it.
 func (b Base) Trusted(beat Heartbeat) (files []Verified) {
 	prefix, verified := "", beat.Verified
 	if b.Stream > 0 {
@@ -124,17 +124,17 @@ func scattered(plan []File, size int64) bool {
 	for _, f := range plan {
 		replicas[path.Dir(path.Dir(f.Key))] = true
 	}
-	return len(replicas) > maxLinks || int64(len(plan)) > min(max(size/requestCost, minScattered), maxBaseFiles)
+	return len(replicas) > maxPointers || int64(len(plan)) > min(max(size/requestCost, minScattered), maxBaseFiles)
 }
 
-// readLink reads a link of an epoch or a stream.
-func (r *Replica) readLink(ctx context.Context, epoch uint64, link File) (Base, error) {
-	b, err := readRecord[Base](ctx, r, link.Key)
+// readPointer reads a pointer of an epoch or a stream.
+func (r *Replica) readPointer(ctx context.Context, epoch uint64, pointer File) (Base, error) {
+	b, err := readRecord[Base](ctx, r, pointer.Key)
 	if r != r.root {
 		epoch = r.epoch
 	}
 	if err == nil && b.Epoch >= epoch {
-		err = &DamagedFile{link, errors.New("not a link to an earlier epoch")}
+		err = &DamagedFile{pointer, errors.New("not a pointer to an earlier epoch")}
 	}
 	return b, err
 }
@@ -142,12 +142,12 @@ func (r *Replica) readLink(ctx context.Context, epoch uint64, link File) (Base, 
 // Files lists an epoch's files by last TXID, then by level. They include those of its base.
 func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
 	for try := 0; ; try++ {
-		own, links, err := r.ownFiles(ctx, epoch)
-		if err != nil || len(links) == 0 || len(own) == 0 { // a link counts only with the increment that follows it
+		own, pointers, err := r.ownFiles(ctx, epoch)
+		if err != nil || len(pointers) == 0 || len(own) == 0 { // a pointer counts only with the increment that follows it
 			r.learnFirstIncrement(epoch, own)
 			return own, err
 		}
-		b, err := r.readLink(ctx, epoch, links[0])
+		b, err := r.readPointer(ctx, epoch, pointers[0])
 		if errors.Is(err, bucket.ErrNotFound) && try == 0 { // the copy has just ended
 			continue
 		} else if err != nil {
@@ -158,21 +158,21 @@ func (r *Replica) Files(ctx context.Context, epoch uint64) ([]File, error) {
 	}
 }
 
-func (r *Replica) ownFiles(ctx context.Context, epoch uint64) (own, links []File, err error) {
+func (r *Replica) ownFiles(ctx context.Context, epoch uint64) (own, pointers []File, err error) {
 	files, err := r.listLevels(ctx, epoch)
 	for _, f := range files {
-		if f.isLink() {
-			links = append(links, f)
+		if f.isPointer() {
+			pointers = append(pointers, f)
 		} else {
 			own = append(own, f)
 		}
 	}
-	return own, links, err
+	return own, pointers, err
 }
 
-// Link begins an empty epoch with a base and the increment that follows it. It may be repeated.
-// The link may arrive even after an error, so the epoch must never get other contents.
-func (r *Replica) Link(ctx context.Context, epoch uint64, b Base, increment []byte) error {
+// PointTo begins an empty epoch with a base and the increment that follows it. It may be repeated.
+// The pointer may arrive even after an error, so the epoch must never get other contents.
+func (r *Replica) PointTo(ctx context.Context, epoch uint64, b Base, increment []byte) error {
 	plan, err := r.basePlan(ctx, b)
 	if err != nil {
 		return err
@@ -188,13 +188,13 @@ func (r *Replica) Link(ctx context.Context, epoch uint64, b Base, increment []by
 	return r.Put(ctx, r.Increment(Position{epoch, b.TXID + 1}).Key, bytes.NewReader(increment))
 }
 
-// CopyBase makes an epoch a plain Litestream replica, if it has a link. It continues an interrupted call.
+// CopyBase makes an epoch a plain Litestream replica, if it has a pointer. It continues an interrupted call.
 func (r *Replica) CopyBase(ctx context.Context, epoch uint64) error {
-	own, links, err := r.ownFiles(ctx, epoch)
-	if err != nil || len(links) == 0 {
+	own, pointers, err := r.ownFiles(ctx, epoch)
+	if err != nil || len(pointers) == 0 {
 		return err
 	}
-	b, err := r.readLink(ctx, epoch, links[0])
+	b, err := r.readPointer(ctx, epoch, pointers[0])
 	if err != nil {
 		return err
 	}
@@ -216,8 +216,8 @@ func (r *Replica) CopyBase(ctx context.Context, epoch uint64) error {
 	if err := copies.Wait(); err != nil {
 		return err
 	}
-	for _, link := range links {
-		if err := r.Delete(ctx, link.Key); err != nil {
+	for _, pointer := range pointers {
+		if err := r.Delete(ctx, pointer.Key); err != nil {
 			return err
 		}
 	}

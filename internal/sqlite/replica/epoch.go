@@ -27,9 +27,9 @@ const (
 	directoryVersion = 2
 	// encryptedVersion is that of an encrypted replica's epochs, for the same reason.
 	encryptedVersion = 3
-	// linkedVersion is that of a heartbeat while its epoch has a link, which earlier releases cannot follow.
-	linkedVersion = 2
-	maxRecordSize = 1 << 20
+	// pointerVersion is that of a heartbeat while its epoch has a pointer to a base.
+	pointerVersion = 2
+	maxRecordSize  = 1 << 20
 
 	controlDir  = "holdfast/"
 	epochsDir   = controlDir + "epochs/"
@@ -401,7 +401,7 @@ func readRecord[T record](ctx context.Context, r *Replica, key string) (record T
 	var header struct {
 		Version   int
 		Directory bool
-		Linked    bool
+		NeedsBase bool   `json:"linked"`
 		KeyCheck  []byte `json:"key_check"`
 	}
 	err, newest := json.Unmarshal(data, &header), formatVersion
@@ -410,8 +410,8 @@ func readRecord[T record](ctx context.Context, r *Replica, key string) (record T
 		newest = encryptedVersion
 	case header.Directory:
 		newest = directoryVersion
-	case header.Linked:
-		newest = linkedVersion
+	case header.NeedsBase:
+		newest = pointerVersion
 	}
 	if err == nil && header.Version > newest {
 		return record, fmt.Errorf("%s is %w: it has format version %d; upgrade holdfast", r.URL(), ErrFormat, header.Version)

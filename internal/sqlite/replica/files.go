@@ -51,7 +51,7 @@ func (r *Replica) FileAt(epoch uint64, level int, first, last uint64) File {
 	return File{Key: r.fileKey(epoch, level, first, last), Min: first, Max: last, Level: level}
 }
 
-// Level lists the files of one level that begin at the TXID from or later. It follows no link.
+// Level lists the files of one level that begin at the TXID from or later. It follows no pointer.
 func (r *Replica) Level(ctx context.Context, epoch uint64, level int, from uint64) ([]File, error) {
 	prefix, after := fmt.Sprint(r.levels(epoch), level, "/"), ""
 	if from > 0 {

@@ -75,7 +75,7 @@ type Heartbeat struct {
 	FilesStored  bool `json:"files_stored,omitempty"`  // stopped with every file beside the databases in the bucket
 	LeftWritable bool `json:"left_writable,omitempty"` // stopped without a seal, because it expected no successor
 
-	Linked bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
+	NeedsBase bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
 
 	// UsualLease is set while the owner has no standby, and therefore a longer lease. It falls to this one when a standby appears.
 	UsualLease float64 `json:"usual_lease_seconds,omitempty"`
@@ -99,7 +99,7 @@ type Heartbeat struct {
 
 // HasNews reports whether the heartbeat says more than that the application runs and all is well.
 func (h Heartbeat) HasNews() bool {
-	starting := h.Entering || h.Probation || h.Unanswered || h.Linked
+	starting := h.Entering || h.Probation || h.Unanswered || h.NeedsBase
 	return h.State != Running || starting || len(h.Alarms) > 0
 }
 
@@ -177,8 +177,8 @@ func (r *Replica) ContinueAfter(epoch uint64, h Heartbeat) {
 func (r *Replica) WriteHeartbeat(ctx context.Context, epoch uint64, h Heartbeat, limit time.Duration) error {
 	key := heartbeatKey(epoch)
 	h.Version, h.Time, h.ID = formatVersion, time.Now().UTC(), rand.Text()
-	if h.Linked {
-		h.Version = linkedVersion
+	if h.NeedsBase {
+		h.Version = pointerVersion
 	}
 	r.shareListings(epoch, &h)
 	data, err := json.Marshal(h)

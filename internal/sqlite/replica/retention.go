@@ -49,7 +49,7 @@ func (r *Replica) oldestNeeded(ctx context.Context, e *Epoch, cutoff time.Time) 
 			if err != nil && !errors.Is(err, ErrDamaged) {
 				return 0, err
 			}
-			if err == nil && !beat.Linked {
+			if err == nil && !beat.NeedsBase {
 				return e.Number, nil
 			}
 		}

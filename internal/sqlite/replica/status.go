@@ -29,7 +29,7 @@ type Status struct {
 	Lag        float64   `json:"lag_seconds"` // every older commit is in the bucket
 	Through    time.Time `json:"replicated_through,omitzero"`
 	ReplicaURL string    `json:"replica_url"`      // for `litestream restore`
-	Linked     bool      `json:"linked,omitempty"` // which fails until the epoch has its own copy of the data
+	NeedsBase  bool      `json:"linked,omitempty"` // which fails until the epoch has its own copy of the data
 	Encrypted  bool      `json:"encrypted,omitempty"`
 	Epochs     int       `json:"epochs"`
 	Objects    int       `json:"objects"`
@@ -94,7 +94,7 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		return Status{}, err
 	}
 	s := Status{
-		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, Linked: beat.Linked, Encrypted: r.Encrypted(), Epochs: len(h.Numbers),
+		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, NeedsBase: beat.NeedsBase, Encrypted: r.Encrypted(), Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
 	}
 	if e.Number > 0 {
@@ -259,7 +259,7 @@ func (r *Replica) currentHeartbeat(ctx context.Context, e *Epoch, old Heartbeat,
 	}
 	for beat = old; err == nil && beat.Alive() && beat.State != Starting && soon(); {
 		// After a handover, the first upload is small and about to arrive.
-		awaitsUpload := beat.Linked && beat.TXID == 0 && time.Since(began) < beat.Timeout()-time.Second
+		awaitsUpload := beat.NeedsBase && beat.TXID == 0 && time.Since(began) < beat.Timeout()-time.Second
 		if beat.Stamp() != old.Stamp() && !awaitsUpload {
 			// Both differences are within one host's clock.
 			if lag = Seconds(beat.Lag); lag > 0 && !beat.Through.IsZero() {

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -21,18 +21,18 @@ const (
 )
 
 // rank tells the primary how well this standby could replace it.
-func (s *Standby) rank() stream.Rank {
+func (s *Standby) rank() shipping.Rank {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case !s.ready || s.unwritable || !s.HasReported():
-		return stream.CannotStream
+		return shipping.CannotReceive
 	case s.unfit != nil || s.CannotReport() || time.Since(s.current) > s.MaxLag:
-		return stream.CannotLead
+		return shipping.CannotLead
 	case !s.Automatic:
-		return stream.NeedsPromotion
+		return shipping.NeedsPromotion
 	}
-	return stream.TakesOver
+	return shipping.TakesOver
 }
 
 // watchLink advises from the link alone, which shows a dead primary long before its heartbeats do.
@@ -57,13 +57,13 @@ func (s *Standby) judgeLink(ctx context.Context) failover.Advice {
 	if suspicion.Advice() == failover.Follow {
 		return failover.Follow
 	}
-	suspicion.Answers = stream.Runs(ctx, s.Dial, primary, suspicion.Lease/4)
+	suspicion.Answers = shipping.Runs(ctx, s.Dial, primary, suspicion.Lease/4)
 	suspicion.Silent = s.Clock() - s.Receiver.State().Heard
 	return suspicion.Advice()
 }
 
 // mayBeNamed reports whether the bucket may call this standby's log current.
-func (s *Standby) mayBeNamed(state stream.State) bool {
+func (s *Standby) mayBeNamed(state shipping.State) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return state.Log != "" && (state.Log != s.unnamed.Log || state.Heard != s.unnamed.Heard)

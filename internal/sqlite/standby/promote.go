@@ -272,8 +272,8 @@ func (s *Standby) vetBases(ctx context.Context, bases map[string]*localfile.Base
 	}
 	checks.Wait()
 	for i, err := range errs {
-		// A slow bucket is the worst time for a snapshot, but a chain of links that is not checked has no end.
-		if errors.Is(err, replica.ErrTooScattered) || errors.Is(err, replica.ErrDamaged) || err != nil && last.Linked {
+		// A slow bucket is the worst time for a snapshot, but a chain of pointers that is not checked has no end.
+		if errors.Is(err, replica.ErrTooScattered) || errors.Is(err, replica.ErrDamaged) || err != nil && last.NeedsBase {
 			s.Log.Info("uploading a snapshot", "reason", err)
 			delete(bases, names[i])
 		}

@@ -20,8 +20,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -61,9 +61,9 @@ type Standby struct {
 	unfit      error // why it could not be the primary
 	unwritable bool  // its disk is
 	assessed   time.Time
-	barred     error        // what a takeover from the silent primary would lose
-	judged     time.Time    // when it last read the succession
-	unnamed    stream.State // the link at that time, unless the bucket called its log current
+	barred     error          // what a takeover from the silent primary would lose
+	judged     time.Time      // when it last read the succession
+	unnamed    shipping.State // the link at that time, unless the bucket called its log current
 
 	claimed uint64 // the epoch of a promotion that is under way
 }
@@ -114,7 +114,7 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 	defer stopWatching()
 	s.promoted = stopWatching
 	n.Receiver.Fence() // it may have resumed its session
-	n.Receiver.Peer = stream.Peer{Dial: n.Dial, Node: n.Dir.Node, Rank: s.rank, Primary: func() *replica.Link { return n.Upstream.View().Link }}
+	n.Receiver.Peer = shipping.Peer{Dial: n.Dial, Node: n.Dir.Node, Rank: s.rank, Primary: func() *replica.Link { return n.Upstream.View().Link }}
 	for {
 		n.Receiver.Start(ctx) // again after a promotion that has failed
 		began := time.Now()

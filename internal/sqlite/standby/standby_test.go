@@ -9,13 +9,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/stream"
+	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 func currentStandby() *Standby {
 	s := &Standby{Host: &host.Host{Owner: &localfile.Owner{File: &localfile.File{}}}, ready: true, current: time.Now(), assessed: time.Now()}
 	s.Automatic, s.MaxLag, s.Clock = true, time.Minute, func() failover.Instant { return time.Hour }
-	s.Receiver = stream.NewReceiver("", s.Clock)
+	s.Receiver = shipping.NewReceiver("", s.Clock)
 	return s
 }
 

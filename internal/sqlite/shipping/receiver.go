@@ -1,4 +1,4 @@
-package stream
+package shipping
 
 import (
 	"bufio"
@@ -131,7 +131,7 @@ func (r *Receiver) Resume(ctx context.Context, dial link.Dialer, node string) (r
 	r.log, r.last, r.secret = log, last, ticket.Secret
 	r.setChecker(checker)
 	primary := &replica.Link{Addresses: ticket.Addresses, Key: ticket.Key}
-	r.Peer = Peer{Dial: dial, Node: node, Primary: func() *replica.Link { return primary }, Rank: func() Rank { return CannotStream }}
+	r.Peer = Peer{Dial: dial, Node: node, Primary: func() *replica.Link { return primary }, Rank: func() Rank { return CannotReceive }}
 	r.Start(ctx)
 	return true, nil
 }
@@ -193,7 +193,7 @@ func (r *Receiver) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
 		pause = failover.PingPeriod
 		primary, rank := r.Primary(), r.Rank()
-		if primary == nil || rank == CannotStream && r.log == nil && r.State().Dispute == nil {
+		if primary == nil || rank == CannotReceive && r.log == nil && r.State().Dispute == nil {
 			continue
 		}
 		spare, err := r.connect(ctx, primary, rank)

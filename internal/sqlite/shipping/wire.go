@@ -1,8 +1,8 @@
-// Package stream carries a primary's commits to one standby, and carries out the decisions of failover.Quorum.
+// Package shipping carries a primary's commits to one standby, and carries out the decisions of failover.Quorum.
 //
 // The standby connects and sends a hello, and the primary answers with a welcome. Both are lines of JSON.
 // The primary then sends commitlog's records and pings, and the standby sends answers.
-package stream
+package shipping
 
 import (
 	"bufio"
@@ -26,8 +26,8 @@ type Rank uint8
 
 // The ranks.
 const (
-	CannotStream Rank = iota // it has no file yet, or cannot write to its disk
-	CannotLead               // for now
+	CannotReceive Rank = iota // it has no file yet, or cannot write to its disk
+	CannotLead                // for now
 	NeedsPromotion
 	TakesOver
 )

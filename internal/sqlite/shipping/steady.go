@@ -1,4 +1,4 @@
-package stream
+package shipping
 
 import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"

@@ -1,4 +1,4 @@
-package stream
+package shipping
 
 import (
 	"bufio"
@@ -40,13 +40,13 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	var host string
 	var resumes bool
 	s.read(func() { resumes = s.session.isResumedBy(h) })
-	wantsSession := !h.Probe && (resumes || h.Rank > CannotStream || h.Dispute != nil)
+	wantsSession := !h.Probe && (resumes || h.Rank > CannotReceive || h.Dispute != nil)
 	if err == nil && wantsSession && !resumes {
 		host, err = s.authenticate(life, h.Node, key)
 	}
 	if err != nil {
 		w.Refused = err.Error()
-	} else if wantsSession && s.settleDispute(h) && (resumes || h.Rank > CannotStream) {
+	} else if wantsSession && s.settleDispute(h) && (resumes || h.Rank > CannotReceive) {
 		s.update(func() {
 			if !resumes || s.session.isResumedBy(h) { // the secret proves nothing once its session has ended
 				session = s.admit(conn, h, host, key, &w)
