@@ -10,12 +10,13 @@ import (
 
 // sqliteLayers lists the packages below internal/sqlite, from the bottom up. internal/sqlite/DESIGN.md describes them.
 var sqliteLayers = [][]string{
-	{"errkind", "routine", "ltxfile", "gate"},
+	{"errkind", "routine", "ltxfile", "gate", "role"},
 	{"dbfile", "replica", "guard"},
 	{"failover", "plan", "layout", "health", "commitlog", "link", "bypass"},
 	{"statedir", "child", "application", "shipping", "filetree"},
 	{"localfile", "litestream", "alerts", "capture", "guest"},
 	{"host"},
+	{"replicator"},
 	{"primary"},
 	{"standby"},
 }

@@ -97,7 +97,7 @@ func (n *node) sync(ctx context.Context, timeout time.Duration) (Synced, error) 
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	at, err := n.Sync(ctx)
+	at, err := n.host.Sync(ctx)
 	return Synced{at, time.Since(began).Seconds()}, err
 }
 
@@ -116,7 +116,7 @@ func (n *node) addCommands(control *http.ServeMux) {
 	control.HandleFunc("POST "+guest.Route, n.serveGuest)
 	control.HandleFunc("POST "+reloadRoute, func(w http.ResponseWriter, r *http.Request) {
 		began := time.Now()
-		restarted, err := n.Reload(r.Context())
+		restarted, err := n.host.Reload(r.Context())
 		_ = json.NewEncoder(w).Encode(reloadReply{Reloaded{restarted, time.Since(began).Seconds()}, failureOf(err)})
 	})
 }

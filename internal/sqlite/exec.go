@@ -31,7 +31,7 @@ var (
 
 // serveExec hands a connection from the control socket to the primary.
 func (n *node) serveExec(w http.ResponseWriter, _ *http.Request) {
-	serve := n.ExecServer()
+	serve := n.host.ExecServer()
 	if serve == nil {
 		w.WriteHeader(http.StatusConflict)
 		return
@@ -80,7 +80,7 @@ func Exec(ctx context.Context, path string, cmd *exec.Cmd, signals <-chan os.Sig
 	for {
 		select {
 		case err := <-exited:
-			if err != nil && isClosed(ended) {
+			if err != nil && wait.Received(ended) {
 				return ErrPrimaryEnded
 			}
 			return cmp.Or(outcome, err)
@@ -93,10 +93,6 @@ func Exec(ctx context.Context, path string, cmd *exec.Cmd, signals <-chan os.Sig
 			_ = cmd.Process.Kill()
 		}
 	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	return wait.Received(c)
 }
 
 func connectExec(ctx context.Context, path string) (net.Conn, error) {

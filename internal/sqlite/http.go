@@ -37,10 +37,10 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 		_ = json.NewEncoder(w).Encode(n.submitPromotion(r, request))
 	})
 	control.HandleFunc("POST "+notifyTestRoute, func(w http.ResponseWriter, r *http.Request) {
-		_ = json.NewEncoder(w).Encode(n.Notices.Test(r.Context(), n.Dir.Owner.Host))
+		_ = json.NewEncoder(w).Encode(n.host.Notices.Test(r.Context(), n.host.Dir.Owner.Host))
 	})
 	n.addCommands(control)
-	stopControl, err := n.Dir.ServeControl(ctx, control)
+	stopControl, err := n.host.Dir.ServeControl(ctx, control)
 	if err != nil {
 		return nil, fmt.Errorf("create the control file: %w", err)
 	}
@@ -50,7 +50,7 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 
 func (n *node) monitoringRoutes(links http.Handler) http.Handler {
 	authorized := func(r *http.Request) bool {
-		return n.Token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+n.Token)) == 1
+		return n.host.Token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+n.host.Token)) == 1
 	}
 	probe := func(ok func(*health.Health) bool) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
@@ -88,7 +88,7 @@ func (n *node) monitoringRoutes(links http.Handler) http.Handler {
 
 func (n *node) collect(out chan<- prometheus.Metric) {
 	h := n.health()
-	labels := prometheus.Labels{"replica": strings.ToValidUTF8(n.Replica.URL(), "?")}
+	labels := prometheus.Labels{"replica": strings.ToValidUTF8(n.host.Replica.URL(), "?")}
 	gauge := func(name, help string, value float64) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc("holdfast_sqlite_"+name, help, nil, labels), prometheus.GaugeValue, value)
 	}
@@ -110,15 +110,15 @@ func (n *node) collect(out chan<- prometheus.Metric) {
 func (n *node) logAlarms(ctx context.Context) {
 	var before health.Health
 	routine.Every(ctx, 500*time.Millisecond, func() {
-		now := n.CurrentHealth()
+		now := n.host.CurrentHealth()
 		for _, a := range now.Alarms {
 			if !before.Has(a.Name) {
-				n.Log.Error("alarm raised", "alarm", a.Name, "error", a.Message)
+				n.host.Log.Error("alarm raised", "alarm", a.Name, "error", a.Message)
 			}
 		}
 		for _, a := range before.Alarms {
 			if !now.Has(a.Name) {
-				n.Log.Info("alarm cleared", "alarm", a.Name)
+				n.host.Log.Info("alarm cleared", "alarm", a.Name)
 			}
 		}
 		before = now
@@ -127,9 +127,9 @@ func (n *node) logAlarms(ctx context.Context) {
 
 // stateSize returns the bytes in the state directories.
 func (n *node) stateSize() (bytes int64) {
-	dir := n.Path + layout.StateSuffix
-	if n.Directory != nil {
-		dir = filepath.Dir(n.Path)
+	dir := n.host.Path + layout.StateSuffix
+	if n.host.Directory != nil {
+		dir = filepath.Dir(n.host.Path)
 	}
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, _ error) error {
 		if info != nil && info.Mode().IsRegular() {

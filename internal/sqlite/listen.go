@@ -22,7 +22,7 @@ func (n *node) openPorts(ctx context.Context) (err error) {
 
 // closePorts may be called again.
 func (n *node) closePorts() {
-	n.StandIn.Close()
+	n.host.StandIn.Close()
 	if n.stopPorts != nil {
 		n.stopPorts()
 		n.stopPorts = nil
@@ -39,7 +39,7 @@ func (n *node) servePorts(ctx context.Context) (stop func(), err error) {
 	if err != nil {
 		return nil, errkind.Invalid("--listen: %w; write it like 127.0.0.1:7481", err)
 	}
-	if !address.IP.IsLoopback() && n.Token == "" {
+	if !address.IP.IsLoopback() && n.host.Token == "" {
 		return nil, errkind.Invalid("--listen %s is not a loopback address, so it needs --token-file", n.options.Listen)
 	}
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", address.String())
@@ -72,19 +72,19 @@ func (n *node) serveLink(ctx context.Context, monitoring *net.TCPAddr) (handler 
 	if err != nil {
 		return nil, nil, err
 	}
-	n.Dial, n.LinkKey, handler = identity.Dial, identity.Key, identity.Handler(n.ServeLink)
-	if monitoring != nil && sharesPort(monitoring, n.PeerAddress) {
-		n.LinkAddresses = link.Addresses(monitoring)
-		if n.PeerAddress != "" {
-			n.LinkAddresses = []string{n.PeerAddress}
+	n.host.Dial, n.host.LinkKey, handler = identity.Dial, identity.Key, identity.Handler(n.host.ServeLink)
+	if monitoring != nil && sharesPort(monitoring, n.host.PeerAddress) {
+		n.host.LinkAddresses = link.Addresses(monitoring)
+		if n.host.PeerAddress != "" {
+			n.host.LinkAddresses = []string{n.host.PeerAddress}
 		}
 		return handler, func() {}, nil
 	}
-	listener, addresses, err := link.Listen(ctx, n.PeerAddress)
+	listener, addresses, err := link.Listen(ctx, n.host.PeerAddress)
 	if err != nil {
 		return nil, nil, errkind.Invalid("listen for the other hosts: %w; give --peer-address an address of this host with a free port, or name the local address in --listen", err)
 	}
-	n.LinkAddresses = addresses
+	n.host.LinkAddresses = addresses
 	routes := http.NewServeMux()
 	routes.Handle("GET "+link.Route, handler)
 	return handler, serveOn(ctx, listener, routes), nil

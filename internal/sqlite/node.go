@@ -3,7 +3,6 @@
 package sqlite
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -19,8 +18,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
@@ -41,90 +40,102 @@ type Options struct {
 	Rejoin        bool   // make a superseded primary a standby
 	Started       func() // called once other programs may use the file; optional
 
-	follows   bool           // set by Run and Follow
-	replaced  bool           // the application has just replaced its databases
-	inherited statedir.State // of a state directory that was deleted
+	policy    role.Policy
+	promotion *stoppedPromotion // the first step, if there is one
+	replaced  bool              // the application has just replaced its databases
+	inherited statedir.State    // of a state directory that was deleted
 }
 
-// node is the role loop of one host.
+func (o *Options) follows() bool { return o.policy != role.Replicate }
+
+// node is one process of a host, from the lock of its state directory on.
 type node struct {
-	*host.Host
+	host       *host.Host
 	options    Options
 	promotions chan standby.Request
-	contacted  bool   // the bucket has answered once
 	rehearsed  bool   // it has shown that it could replace the process that has the lock
 	stopPorts  func() // nil until it listens
+}
+
+// Run takes whichever role is free, and changes it by itself: it is the primary, or a standby
+// that replaces a dead primary. It needs Exec and FenceAfter. It returns when ctx ends, when
+// the application exits, or after an error that waiting cannot fix.
+func Run(ctx context.Context, o Options) error {
+	o.policy, o.Automatic = role.Run, true
+	return run(ctx, o)
 }
 
 // Replicate runs the database as the primary until ctx ends, the application
 // exits or another host is promoted. It restores a missing file first.
 func Replicate(ctx context.Context, o Options) error {
-	return run(ctx, o, func(n *node) error {
-		n.createDirectory()
-		n.tellOutage(ctx)
-		return n.lead(ctx, n.replicate)
-	})
-}
-
-// createDirectory creates the file:// bucket of a new database.
-func (n *node) createDirectory() {
-	if dir := n.Bucket.Directory(); dir != "" && (n.Dir.Role == "" || n.Force) {
-		_ = os.Mkdir(dir, 0o700) // the first request explains a missing directory
-	}
+	o.policy = role.Replicate
+	return run(ctx, o)
 }
 
 // Follow keeps a standby up to date, and runs it as the primary once it is promoted.
 func Follow(ctx context.Context, o Options) error {
-	o.follows = true
-	return run(ctx, o, func(n *node) error { return n.runFollow(ctx) })
+	o.policy = role.Follow
+	if o.Rejoin {
+		o.policy = role.FollowAndRejoin
+	}
+	return run(ctx, o)
 }
 
-func (n *node) runFollow(ctx context.Context) error {
-	if n.Disk.Present() && n.Dir.Role == "" {
-		return errkind.Refuse("%s exists and is not a standby: move it away, or choose another path", n.Shown)
-	}
-	for {
-		start := n.follow
-		if n.Disk.Present() && n.Dir.Role == replica.RolePrimary {
-			start = n.replicate
-		}
-		err := n.lead(ctx, start)
-		if !n.options.Rejoin || !errors.Is(err, host.ErrSuperseded) {
-			return err
-		}
-		n.ReportHealth(health.Starting)
-		if err := n.rejoin(ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// run holds the lock and serves requests while role runs. If the state directory is deleted
+// run holds the lock and serves requests while the roles run. If the state directory is deleted
 // meanwhile, it starts again with the state that it had.
-func run(ctx context.Context, o Options, role func(*node) error) error {
-	keepState := func(n *node) error {
-		n.adoptReplacement(ctx)
-		err := role(n)
-		o.inherited = n.Dir.State
-		if errors.Is(err, primary.ErrStateReplaced) {
-			return cmp.Or(n.RemoveRestoredState(), err)
-		}
-		if errors.Is(err, host.ErrCopied) {
-			o.inherited.Node = rand.Text()
-		} else if errors.Is(err, statedir.ErrLost) && wait.Sleep(ctx, time.Second) { // a script may be about to put a directory there
-			_ = os.MkdirAll(filepath.Dir(n.Path), 0o750)
-		}
-		return err
-	}
+func run(ctx context.Context, o Options) error {
 	for {
-		err := eitherLayout(o, func(o Options) error { return runLocked(ctx, o, keepState) })
-		o.replaced = errors.Is(err, primary.ErrStateReplaced)
-		if !errors.Is(err, statedir.ErrLost) && !errors.Is(err, host.ErrCopied) && !o.replaced {
+		var restarts bool
+		var cause role.Outcome
+		err := eitherLayout(o, func(first Options) error {
+			return runLocked(ctx, first, func(n *node) error {
+				if err := n.prepareStart(ctx); err != nil {
+					return err
+				}
+				if restarts, cause = n.runRoles(ctx); restarts {
+					return n.prepareRestart(ctx, cause.Event, &o)
+				}
+				return cause.Err
+			})
+		})
+		if err != nil || !restarts {
 			return err
 		}
-		o.Log.Warn("starting again", "reason", err)
-		o.Force = o.replaced // otherwise it was meant for the files of the first start
+		o.Log.Warn("starting again", "reason", cause.Err)
 	}
+}
+
+// prepareStart does what comes before the first step.
+func (n *node) prepareStart(ctx context.Context) error {
+	n.adoptReplacement(ctx)
+	if n.options.follows() && !n.host.Automatic {
+		if n.host.Disk.Present() && n.host.Dir.Role == "" {
+			return errkind.Refuse("%s exists and is not a standby: move it away, or choose another path", n.host.Shown)
+		}
+		return nil
+	}
+	if dir := n.host.Bucket.Directory(); dir != "" && (n.host.Dir.Role == "" || n.host.Force) { // the file:// bucket of a new database
+		_ = os.Mkdir(dir, 0o700) // the first request explains a missing directory
+	}
+	return nil
+}
+
+// prepareRestart sets the options of the next start.
+func (n *node) prepareRestart(ctx context.Context, cause role.Event, next *Options) error {
+	next.inherited, next.promotion, next.replaced = n.host.Dir.State, nil, cause == role.Replaced
+	next.Force = next.replaced                // otherwise it was meant for the files of the first start
+	next.inherited.Lone = statedir.Solitude{} // Litestream's local files may be gone
+	switch cause {
+	case role.Replaced:
+		return n.host.RemoveRestoredState()
+	case role.StateCopied:
+		next.inherited.Node = rand.Text()
+	default:
+		if wait.Sleep(ctx, time.Second) { // a script may be about to put a directory there
+			_ = os.MkdirAll(filepath.Dir(n.host.Path), 0o750)
+		}
+	}
+	return nil
 }
 
 // eitherLayout calls f again with a directory if the path is free and the bucket turns out to hold one.
@@ -137,80 +148,80 @@ func eitherLayout(o Options, f func(Options) error) error {
 	return err
 }
 
-func runLocked(ctx context.Context, o Options, role func(*node) error) (err error) {
+func runLocked(ctx context.Context, o Options, roles func(*node) error) (err error) {
 	n, err := newNode(ctx, o)
 	if err != nil {
 		return err
 	}
-	n.AdoptsReplacement = o.replaced
+	n.host.AdoptsReplacement = o.replaced
 	if err := n.checkGuard(); err != nil {
 		return err
 	}
-	defer n.Directory.Create()()
-	if n.Automatic {
+	defer n.host.Directory.Create()()
+	if n.host.Automatic {
 		n.prepareSharing(ctx)
 	}
 	defer n.closePorts()
-	defer n.Guest.End()
+	defer n.host.Guest.End()
 	if err := n.lock(ctx); err != nil {
-		if n.Automatic && ctx.Err() != nil { // a deploy has removed the new version
+		if n.host.Automatic && ctx.Err() != nil { // a deploy has removed the new version
 			return nil
 		}
 		return err
 	}
-	defer n.Dir.Close()
+	defer n.host.Dir.Close()
 	defer n.closePorts() // before the next process can have the lock
 	n.outlastGuests()
-	if err := n.Dir.Inherit(o.inherited); err != nil {
+	if err := n.host.Dir.Inherit(o.inherited); err != nil {
 		return err
 	}
-	if !n.Guest.HasApplication() { // that is paused, and must never read a seal
-		n.SealAtStart(ctx)
+	if !n.host.Guest.HasApplication() { // that is paused, and must never read a seal
+		n.host.SealAtStart(ctx)
 	}
-	defer n.StampAtExit()
-	n.prepareRoles(n.Dir.Path(statedir.CommitLogDir))
-	n.Notices = n.NewNotifications()
-	if !n.Guest.HasApplication() {
-		n.Guest.End()
+	defer n.host.StampAtExit()
+	n.prepareRoles(n.host.Dir.Path(statedir.CommitLogDir))
+	n.host.Notices = n.host.NewNotifications()
+	if !n.host.Guest.HasApplication() {
+		n.host.Guest.End()
 	}
 	stop, err := n.serve(ctx)
 	if err != nil {
 		return err
 	}
 	defer stop()
-	defer n.Notices.Flush(ctx)
-	defer routine.Background(ctx, n.Notices.Run)()
-	if o.follows {
-		defer routine.Background(ctx, n.SendReports)()
-		defer routine.Background(ctx, n.WatchPrimary)()
+	defer n.host.Notices.Flush(ctx)
+	defer routine.Background(ctx, n.host.Notices.Run)()
+	if o.follows() {
+		defer routine.Background(ctx, n.host.SendReports)()
+		defer routine.Background(ctx, n.host.WatchPrimary)()
 	}
-	if n.Automatic {
-		defer routine.Background(ctx, n.Tidy)()
+	if n.host.Automatic {
+		defer routine.Background(ctx, n.host.Tidy)()
 	}
 	defer routine.Background(ctx, n.reportStartedWithRole)()
-	err = role(n)
-	n.Notices.TellCrashLoop(ctx)
+	err = roles(n)
+	n.host.Notices.TellCrashLoop(ctx)
 	return err
 }
 
 // prepareRoles follows the lock of the state directory.
 func (n *node) prepareRoles(commitLog string) {
-	n.Observer = failover.NewObserver(n.Replica, n.Clock, n.Dir.Node, n.FenceAfter)
-	n.Receiver = shipping.NewReceiver(commitLog, n.Clock)
-	n.Newcomer.Store(n.Dir.Role == "")
-	n.ReportHealth(health.Starting)
+	n.host.Observer = failover.NewObserver(n.host.Replica, n.host.Clock, n.host.Dir.Node, n.host.FenceAfter)
+	n.host.Receiver = shipping.NewReceiver(commitLog, n.host.Clock)
+	n.host.Newcomer.Store(n.host.Dir.Role == "")
+	n.host.ReportHealth(health.Starting)
 }
 
 // checkGuard says at the start what could keep the application running without a lease.
 func (n *node) checkGuard() error {
-	if n.Exec == "" {
+	if n.host.Exec == "" {
 		return nil
 	}
 	if !guard.Possible() {
 		return errkind.Invalid("holdfast cannot find the application's processes: mount the /proc of this PID namespace")
 	}
-	for _, gap := range guard.Gaps(n.Exec, n.Environ) {
-		n.Log.Warn("cannot guarantee that the application stops", "reason", gap)
+	for _, gap := range guard.Gaps(n.host.Exec, n.host.Environ) {
+		n.host.Log.Warn("cannot guarantee that the application stops", "reason", gap)
 	}
 	return nil
 }
@@ -220,20 +231,20 @@ func (n *node) checkGuard() error {
 func (n *node) lock(ctx context.Context) (err error) {
 	var told string
 	for logged := false; ; logged = true {
-		wasStopping := statedir.IsStopping(n.Path)
-		if n.Dir, err = statedir.Lock(n.Path); n.Automatic && errors.Is(err, statedir.ErrDamaged) { // the file is then judged as a stranger's
-			n.Log.Warn("removing a damaged state file", "error", err)
-			_ = statedir.RemoveState(n.Path)
-			n.Dir, err = statedir.Lock(n.Path)
+		wasStopping := statedir.IsStopping(n.host.Path)
+		if n.host.Dir, err = statedir.Lock(n.host.Path); n.host.Automatic && errors.Is(err, statedir.ErrDamaged) { // the file is then judged as a stranger's
+			n.host.Log.Warn("removing a damaged state file", "error", err)
+			_ = statedir.RemoveState(n.host.Path)
+			n.host.Dir, err = statedir.Lock(n.host.Path)
 		}
-		if !errors.Is(err, statedir.ErrManaged) || ctx.Err() != nil || !n.Automatic && !wasStopping && !statedir.IsStopping(n.Path) {
+		if !errors.Is(err, statedir.ErrManaged) || ctx.Err() != nil || !n.host.Automatic && !wasStopping && !statedir.IsStopping(n.host.Path) {
 			return err
 		}
 		if !logged {
-			n.Log.Info("waiting for another holdfast process to end", "path", n.Shown)
+			n.host.Log.Info("waiting for another holdfast process to end", "path", n.host.Shown)
 			n.reportStarted() // that process looks after the file
 		}
-		if !n.Automatic {
+		if !n.host.Automatic {
 			continue
 		}
 		cause := n.visit(ctx)
@@ -242,7 +253,7 @@ func (n *node) lock(ctx context.Context) (err error) {
 		}
 		if cause != nil && cause.Error() != told {
 			told = cause.Error()
-			n.Log.Warn("cannot run the application beside that process", "reason", cause)
+			n.host.Log.Warn("cannot run the application beside that process", "reason", cause)
 		}
 	}
 }
@@ -252,7 +263,7 @@ func newNode(ctx context.Context, o Options) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &node{Host: h, options: o, promotions: make(chan standby.Request)}, nil
+	return &node{host: h, options: o, promotions: make(chan standby.Request)}, nil
 }
 
 func (n *node) reportStarted() {
@@ -265,20 +276,11 @@ func (n *node) reportStarted() {
 func (n *node) reportStartedWithRole(ctx context.Context) {
 	const patience = 15 * time.Second
 	hasRole := func() bool {
-		h := n.CurrentHealth()
+		h := n.host.CurrentHealth()
 		return h.Ready || h.Role == replica.RoleStandby
 	}
-	for began := time.Now(); n.Exec == "" && !hasRole() && time.Since(began) < patience && wait.Sleep(ctx, 20*time.Millisecond); {
+	for began := time.Now(); n.host.Exec == "" && !hasRole() && time.Since(began) < patience && wait.Sleep(ctx, 20*time.Millisecond); {
 		continue
 	}
 	n.reportStarted()
-}
-
-func (n *node) follow(ctx context.Context) error {
-	if !n.Automatic && n.resumeSession(ctx) {
-		n.awaitBucketWhileNeeded(ctx)
-	}
-	n.Guest.End()
-	n.openStandIn(ctx)
-	return standby.Run(ctx, n.Host, n.promotions)
 }

@@ -6,35 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 
-	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
-	"github.com/holdfast-db/holdfast/internal/sqlite/alerts"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const notifyTestRoute = "/notify-test"
-
-// tellOutage keeps a primary that cannot start for lack of the bucket from exiting before it has told so.
-// It returns as soon as the bucket answers.
-func (n *node) tellOutage(ctx context.Context) {
-	if n.Notices == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, alarm.UsualDelay+alerts.ExitDelay)
-	defer cancel()
-	defer n.ReportHealth(health.Starting)
-	_ = wait.Until(ctx, roleRetry, func() bool {
-		_, err := n.Replica.Numbers(ctx)
-		if err == nil || n.permanent(err) {
-			return true
-		}
-		n.ReportWaiting(err)
-		return !n.Notices.Owes(alarm.SQLiteNoRole)
-	})
-}
 
 // SendTestNotification has the process that manages path send a test message to each of its receivers.
 func SendTestNotification(ctx context.Context, path string) (results []notify.Result, err error) {

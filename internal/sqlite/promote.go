@@ -47,36 +47,29 @@ func Promote(ctx context.Context, path string, request PromotionRequest) (Promot
 	return reply.Promotion, err
 }
 
+// stoppedPromotion is the promotion of a standby whose process was not running.
+type stoppedPromotion struct {
+	request PromotionRequest
+	done    func(Promotion)
+}
+
 // PromoteStopped promotes a standby whose process is not running, calls done, and continues as Replicate does.
 func PromoteStopped(ctx context.Context, o Options, request PromotionRequest, done func(Promotion)) error {
 	began := time.Now()
-	return run(ctx, o, func(n *node) error {
-		if n.Dir.Role != replica.RoleStandby {
-			return notStandby(n.Path)
-		}
-		s := standby.New(n.Host)
-		defer s.Close()
-		request.Replaces = n.Dir.Position.Epoch
-		e, result, err := s.Promote(ctx, request)
-		if err != nil {
-			return err
-		}
-		return n.lead(ctx, func(ctx context.Context) error {
-			return s.TakeOver(ctx, e, result, func(p Promotion) {
-				p.Seconds = time.Since(began).Seconds()
-				done(p)
-			})
-		})
-	})
+	o.promotion = &stoppedPromotion{request, func(p Promotion) {
+		p.Seconds = time.Since(began).Seconds()
+		done(p)
+	}}
+	return Replicate(ctx, o)
 }
 
 // submitPromotion hands a request from the control socket to the standby's loop.
 func (n *node) submitPromotion(r *http.Request, request standby.Request) standby.Reply {
 	request.Reply, request.Caller = make(chan standby.Reply, 1), r.Context()
 	for r.Context().Err() == nil {
-		h := n.CurrentHealth()
+		h := n.host.CurrentHealth()
 		if h.Role == replica.RolePrimary {
-			return standby.FailedPromotion(errkind.Refuse("%s is already the primary, in epoch %d", n.Shown, h.Epoch))
+			return standby.FailedPromotion(errkind.Refuse("%s is already the primary, in epoch %d", n.host.Shown, h.Epoch))
 		}
 		request.Replaces = cmp.Or(request.Replaces, h.Epoch)
 		select {

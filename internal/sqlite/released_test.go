@@ -21,8 +21,13 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("report", reflect.TypeFor[replica.Report]())
 	s.Add("notifier", reflect.TypeFor[replica.Notifier]())
 	s.Add("standby", reflect.TypeFor[replica.Standby]())
-	// Nothing stored this request. A primary of 1.0 that gets no answer to it needs the bucket for its lease.
-	retired := []string{"promise-request.member string", "promise-request.epoch uint64", "promise-request.nonce string", "promise-request.mac[] uint8"}
+	retired := []string{
+		// Only running hosts of 1.0 used these, for a lease from the standbys.
+		"promise-request.member string", "promise-request.epoch uint64", "promise-request.nonce string", "promise-request.mac[] uint8",
+		"heartbeat.promises.primary string", "heartbeat.promises.roster[] string", "report.address string",
+		// It kept a primary from a longer lease. Without a record of "lone", a primary always has the usual one.
+		"state.short_lease uint64",
+	}
 	states := released.Values("heartbeat.state", replica.Starting, replica.Running, replica.Stopping, replica.Stopped)
 	released.Keeps(t, "fields/sqlite.txt", slices.Concat(s.Fields, states, retired))
 }

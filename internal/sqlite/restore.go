@@ -42,21 +42,21 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
-	if err := n.RequireVacant(); err != nil {
+	if err := n.host.RequireVacant(); err != nil {
 		return Restored{}, err
 	}
-	defer n.Directory.Create()()
-	if n.Dir, err = statedir.Lock(n.Path); err != nil {
+	defer n.host.Directory.Create()()
+	if n.host.Dir, err = statedir.Lock(n.host.Path); err != nil {
 		return Restored{}, err
 	}
-	defer n.Dir.Close()
+	defer n.host.Dir.Close()
 	p, err := n.restorePoint(ctx, at)
 	if err != nil {
 		return Restored{}, err
 	}
-	r := Restored{Path: n.Shown, Position: p.Position, Time: p.Time(), Bytes: p.Size()}
-	r.Files, r.Others, err = n.RestoreNew(ctx, p, at)
-	if n.Directory != nil {
+	r := Restored{Path: n.host.Shown, Position: p.Position, Time: p.Time(), Bytes: p.Size()}
+	r.Files, r.Others, err = n.host.RestoreNew(ctx, p, at)
+	if n.host.Directory != nil {
 		r.Bytes = r.Others.Bytes
 	}
 	for _, file := range r.Files {
@@ -68,30 +68,30 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	r.Seconds = time.Since(began).Seconds()
 	if missing := r.Others.Missing; err == nil && len(missing) > 0 {
 		err = fmt.Errorf("%w: %s is restored without %d files, such as %q. The bucket lacks them, or has them for an earlier age key: "+
-			"add that key to the identity file, copy them from another host, or choose a time within the retention", replica.ErrDamaged, n.Shown, len(missing), missing[0])
+			"add that key to the identity file, copy them from another host, or choose a time within the retention", replica.ErrDamaged, n.host.Shown, len(missing), missing[0])
 	}
 	return r, err
 }
 
 func (n *node) restorePoint(ctx context.Context, at time.Time) (replica.Point, error) {
 	for deadline, first := time.Now().Add(standby.SnapshotWait), true; ; first = false {
-		h, err := n.Replica.History(ctx)
+		h, err := n.host.Replica.History(ctx)
 		if err != nil {
 			return replica.Point{}, err
 		}
-		p, err := n.Replica.Resolve(ctx, h.Current, at)
+		p, err := n.host.Replica.Resolve(ctx, h.Current, at)
 		if h.Newest == nil {
-			return p, n.Replica.ExplainEmpty(ctx, err)
+			return p, n.host.Replica.ExplainEmpty(ctx, err)
 		}
 		if h.Current == nil || !at.IsZero() || p.Epoch == h.Current.Number || err != nil && !errors.Is(err, replica.ErrEmpty) {
 			return p, err
 		}
-		if beat, _ := n.Replica.Heartbeat(ctx, h.Current); !beat.Alive() || time.Now().After(deadline) {
-			n.Log.Warn("current epoch has no snapshot, so its commits cannot be restored", "epoch", h.Current.Number, "host", h.Current.Host)
+		if beat, _ := n.host.Replica.Heartbeat(ctx, h.Current); !beat.Alive() || time.Now().After(deadline) {
+			n.host.Log.Warn("current epoch has no snapshot, so its commits cannot be restored", "epoch", h.Current.Number, "host", h.Current.Host)
 			return p, err
 		}
 		if first {
-			n.Log.Info("waiting for the first snapshot", "epoch", h.Current.Number)
+			n.host.Log.Info("waiting for the first snapshot", "epoch", h.Current.Number)
 		}
 		if !wait.Sleep(ctx, 250*time.Millisecond) {
 			return p, ctx.Err()

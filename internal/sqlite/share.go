@@ -19,26 +19,28 @@ import (
 
 // Two processes of `run` share a volume while a deploy replaces one container with another. See package guest.
 
-func (n *node) identity() guest.Identity { return guest.Identify(n.Path, n.Replica.URL(), n.Exec) }
+func (n *node) identity() guest.Identity {
+	return guest.Identify(n.host.Path, n.host.Replica.URL(), n.host.Exec)
+}
 
 // prepareSharing precedes the lock of the state directory.
 func (n *node) prepareSharing(ctx context.Context) {
-	n.StandIn = application.NewStandIn(n.options.StandbyListen, n.HealthURL, func() bool {
+	n.host.StandIn = application.NewStandIn(n.options.StandbyListen, n.host.HealthURL, func() bool {
 		h := n.health()
 		return h.Role == replica.RoleStandby && (h.Ready || h.Restoring)
 	})
-	n.Guest = guest.New(guest.Config{
-		Identity: n.identity(), Log: n.Log, Async: n.Async, HealthURL: n.HealthURL, StopTimeout: n.StopTimeout, MaxPause: primary.MaxPause, Precede: n.Precede,
-		Spec: guard.Spec{Command: n.Exec, Environ: n.Environ, Stdin: n.Stdin, Stdout: n.Stdout, Stderr: n.Stderr},
+	n.host.Guest = guest.New(guest.Config{
+		Identity: n.identity(), Log: n.host.Log, Async: n.host.Async, HealthURL: n.host.HealthURL, StopTimeout: n.host.StopTimeout, MaxPause: primary.MaxPause, Precede: n.host.Precede,
+		Spec: guard.Spec{Command: n.host.Exec, Environ: n.host.Environ, Stdin: n.host.Stdin, Stdout: n.host.Stdout, Stderr: n.host.Stderr},
 		Welcomed: func(w guest.Welcome) {
-			ownNetwork := w.Network != n.Guest.Network // otherwise the ports are the holder's until it ends
-			if ownNetwork || n.PeerAddress != "" {     // the link's default would move to the next port for good
+			ownNetwork := w.Network != n.host.Guest.Network // otherwise the ports are the holder's until it ends
+			if ownNetwork || n.host.PeerAddress != "" {     // the link's default would move to the next port for good
 				_ = n.openPorts(ctx) // the attempt after the lock reports a failure
 			}
 			if ownNetwork && w.Role == replica.RoleStandby {
 				n.openStandIn(ctx)
 			} else {
-				n.StandIn.Close()
+				n.host.StandIn.Close()
 			}
 		},
 	})
@@ -53,23 +55,23 @@ func (n *node) visit(ctx context.Context) error {
 		}
 		n.rehearsed = true
 	}
-	return n.Guest.Visit(ctx)
+	return n.host.Guest.Visit(ctx)
 }
 
 func (n *node) rehearse(ctx context.Context) error {
-	if err := n.Disk.CheckPrograms(ctx); err != nil {
+	if err := n.host.Disk.CheckPrograms(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*replica.RequestTimeout)
 	defer cancel()
-	h, err := n.Replica.History(ctx)
+	h, err := n.host.Replica.History(ctx)
 	if err != nil {
 		return fmt.Errorf("this process cannot read the bucket: %w", err)
 	}
 	if h.Newest == nil { // a probe would leave a file at a mistyped URL
-		return fmt.Errorf("%s has no database: check the URL", n.Replica.URL())
+		return fmt.Errorf("%s has no database: check the URL", n.host.Replica.URL())
 	}
-	if err := n.Replica.Probe(ctx, "guest"); err != nil {
+	if err := n.host.Replica.Probe(ctx, "guest"); err != nil {
 		return fmt.Errorf("this process cannot write to the bucket: %w", err)
 	}
 	return nil
@@ -77,32 +79,32 @@ func (n *node) rehearse(ctx context.Context) error {
 
 // outlastGuests follows the lock. The guests of a process that was killed may still use what it had lent them of its lease.
 func (n *node) outlastGuests() {
-	if n.Dir.MayHaveGuests() {
+	if n.host.Dir.MayHaveGuests() {
 		time.Sleep(guest.Expiry)
-		n.Dir.UnmarkGuests()
+		n.host.Dir.UnmarkGuests()
 	}
 }
 
 func (n *node) openStandIn(ctx context.Context) {
-	if err := n.StandIn.Open(ctx); err != nil {
-		n.Log.Warn("cannot listen at --standby-listen", "error", err)
+	if err := n.host.StandIn.Open(ctx); err != nil {
+		n.host.Log.Warn("cannot listen at --standby-listen", "error", err)
 	}
 }
 
 // health is CurrentHealth for callers that may come before the lock.
 func (n *node) health() health.Health {
-	if h, isGuest := n.Guest.Health(); isGuest {
+	if h, isGuest := n.host.Guest.Health(); isGuest {
 		return h
 	}
-	return n.CurrentHealth()
+	return n.host.CurrentHealth()
 }
 
 // syncAnywhere is sync for an application that may be a guest's. That asks the holder, and repeats it across a handover.
 func (n *node) syncAnywhere(ctx context.Context, timeout time.Duration) (Synced, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for n.Guest.HasApplication() {
-		synced, err := Sync(ctx, n.Shown, timeout)
+	for n.host.Guest.HasApplication() {
+		synced, err := Sync(ctx, n.host.Shown, timeout)
 		if err == nil || !wait.Sleep(ctx, 50*time.Millisecond) {
 			return synced, err
 		}
@@ -112,13 +114,13 @@ func (n *node) syncAnywhere(ctx context.Context, timeout time.Duration) (Synced,
 
 // serveGuest answers another process of `run` on the control socket.
 func (n *node) serveGuest(w http.ResponseWriter, _ *http.Request) {
-	if !n.Automatic {
+	if !n.host.Automatic {
 		w.WriteHeader(http.StatusNotFound)
 		return
 	}
 	upgrade(w, func(conn net.Conn) {
-		h, guests := n.CurrentHealth(), n.Guests()
-		gated := guests != nil && !n.Async && gate.Available() == nil
+		h, guests := n.host.CurrentHealth(), n.host.Guests()
+		gated := guests != nil && !n.host.Async && gate.Available() == nil
 		guest.Answer(conn, n.identity(), guest.Welcome{Role: h.Role, Epoch: h.Epoch, Healthy: h.Healthy(), Gated: gated}, guests)
 	})
 }

@@ -8,10 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // This file has the scenarios of a bucket that stalls, is far away or has aged, and those of sync.
@@ -19,14 +17,15 @@ import (
 var stall = network{hang: true}
 
 // syncAfter calls confirm under world.mu if a sync succeeds. The application goes on meanwhile.
-func (b *boot) syncAfter(p *primary.Primary, confirm func()) {
+func (b *boot) syncAfter(confirm func()) {
 	if !b.syncs {
 		return
 	}
+	n := b.current()
 	b.running.Go(func() {
 		ctx, cancel := context.WithTimeout(b.powered, 10*time.Second)
 		defer cancel()
-		if _, err := p.Sync(ctx); err == nil {
+		if _, err := n.host.Sync(ctx); err == nil {
 			b.change(func() {
 				b.confirmations++
 				confirm()
@@ -52,15 +51,15 @@ func (h *simHost) current() (n *node) {
 
 func (h *simHost) reload() {
 	if n := h.current(); n != nil {
-		_, _ = n.Reload(h.ctx)
+		_, _ = n.host.Reload(h.ctx)
 	}
 }
 
 // ageEpoch has a primary continue in a new epoch.
 func (h *simHost) ageEpoch() {
 	h.do(func() {
-		if m := h.boot.monitor; m != nil {
-			m.Aged.Send()
+		if p := h.boot.primary; p != nil {
+			p.RenewEpoch()
 		}
 	})
 }
@@ -77,23 +76,6 @@ func (h *simHost) heartbeat(t *testing.T) (*replica.Epoch, replica.Heartbeat) {
 	return history.Current, beat
 }
 
-// alone runs a scenario in a world whose only host has been running for a while.
-func alone(t *testing.T, seeds uint64, scenario func(t *testing.T, seed uint64, w *world, h *simHost)) {
-	aloneWith(t, seeds, setup{}, scenario)
-}
-
-func aloneWith(t *testing.T, seeds uint64, s setup, scenario func(t *testing.T, seed uint64, w *world, h *simHost)) {
-	first := testenv.FirstSeed(t, 0)
-	for seed := first; seed < first+seeds; seed++ {
-		bubble(t, seed, func(t *testing.T) {
-			w := simulate(t, seed, 1, s)
-			time.Sleep(10*time.Second + w.upTo(2*time.Second))
-			scenario(t, seed, w, w.only(t, seed))
-			w.requireSound(t, seed)
-		})
-	}
-}
-
 func (w *world) requireUninterrupted(t *testing.T, seed uint64, starts int) {
 	t.Helper()
 	var pauses int
@@ -104,98 +86,13 @@ func (w *world) requireUninterrupted(t *testing.T, seed uint64, starts int) {
 	}
 }
 
-func TestSingleHostRidesOutAStallOfAMinute(t *testing.T) {
-	alone(t, seeds(6, 100), func(t *testing.T, seed uint64, w *world, h *simHost) {
-		h.restart() // which keeps the long lease
-		time.Sleep(8*time.Second + w.upTo(2*time.Second))
-		route([]network{stall, faults[0], faults[5]}[seed/2%3], h)
-		time.Sleep(time.Minute)
-		route(healthy, h)
-		time.Sleep(20 * time.Second)
-		w.requireUninterrupted(t, seed, 2)
-	})
-}
-
-func TestReplacementWaitsForTheLongLeaseOnlyAfterACrash(t *testing.T) {
-	alone(t, seeds(6, 100), func(t *testing.T, seed uint64, w *world, h *simHost) {
-		limit := failover.LongLease + 10*time.Second
-		switch seed / 2 % 3 {
-		case 0:
-			h.powerOff()
-		case 1:
-			route(stall, h) // its application goes on
-		default:
-			h.restart()
-			for h.current().CurrentHealth().Role == replica.RolePrimary {
-				time.Sleep(10 * time.Millisecond)
-			}
-			h.powerOff()
-			limit = 20 * time.Second // it has left its file writable
-		}
-		cutLink(h)
-		w.do(func() { w.excused = true }) // nothing tells the new host from the only one with an empty disk
-		replacement := w.addHost()
-		time.Sleep(limit)
-		if w.only(t, seed) != replacement {
-			t.Fatalf("seed %d: no takeover", seed)
-		}
-		if _, beat := replacement.heartbeat(t); beat.Lease() != failover.LongLease {
-			t.Errorf("seed %d: the replacement's lease is %s", seed, beat.Lease())
-		}
-	})
-}
-
-// Whenever the primary is cut off, the new standby must not overtake its lease. Once it is ready, it must not wait for the long one.
-func TestFirstStandbyEndsTheLongLease(t *testing.T) {
-	aloneWith(t, seeds(12, 400), bucketOnly, func(t *testing.T, seed uint64, w *world, h *simHost) {
-		standby := w.addHost()
-		time.Sleep(w.upTo(12 * time.Second))
-		own := standby.current()
-		limit := failover.LongLease + 20*time.Second
-		if h.current().CurrentHealth().FailoverReady || own != nil && own.Upstream.View().Owner.Host != "" && own.CurrentHealth().WaitingFor == "" {
-			limit = 14 * time.Second
-		}
-		route(stall, h)
-		time.Sleep(limit)
-		if !slices.Contains(w.writers(), standby) {
-			t.Errorf("seed %d: no takeover within %s", seed, limit)
-		}
-		route(healthy, h)
-		time.Sleep(20 * time.Second)
-	})
-}
-
-func TestLeaseGrowsInANewEpochOnceTheStandbysAreGone(t *testing.T) {
-	each(t, seeds(2, 40), func(t *testing.T, seed uint64, w *world, h *simHost) {
-		before, _ := h.heartbeat(t)
-		for _, other := range w.hosts {
-			if other != h {
-				other.powerOff()
-			}
-		}
-		time.Sleep(time.Minute)
-		if e, beat := h.heartbeat(t); e.Number != before.Number || beat.Lease() != failover.MinLease {
-			t.Fatalf("seed %d: a lease of %s in epoch %d during a reboot", seed, beat.Lease(), e.Number)
-		}
-		time.Sleep(90 * time.Second)
-		if e, beat := h.heartbeat(t); e.Number == before.Number || beat.Lease() != failover.LongLease {
-			t.Fatalf("seed %d: a lease of %s in epoch %d", seed, beat.Lease(), e.Number)
-		}
-		route(stall, h)
-		time.Sleep(time.Minute)
-		route(healthy, h)
-		time.Sleep(10 * time.Second)
-		w.requireUninterrupted(t, seed, 1)
-	})
-}
-
 func TestStallPausesTheApplication(t *testing.T) {
 	eachWith(t, seeds(6, 200), bucketOnly, func(t *testing.T, seed uint64, w *world, h *simHost) {
 		route(stall, w.hosts...)
 		time.Sleep(6*time.Second + w.upTo(90*time.Second))
 		var sealed bool
 		w.do(func() { sealed = h.boot.sealed })
-		if len(w.writers()) > 0 || sealed || h.current().CurrentHealth().Writable {
+		if len(w.writers()) > 0 || sealed || h.current().host.CurrentHealth().Writable {
 			t.Errorf("seed %d: during the stall, writers=%d sealed=%t", seed, len(w.writers()), sealed)
 		}
 		route(healthy, w.hosts...)
@@ -244,7 +141,7 @@ func TestSyncDoesNotConfirmWhatATakeoverLeavesOut(t *testing.T) {
 		go func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			_, err := h.current().Sync(ctx)
+			_, err := h.current().host.Sync(ctx)
 			answer <- err
 		}()
 		time.Sleep(w.upTo(2 * healthy.latency))
@@ -261,7 +158,7 @@ func TestSyncDoesNotConfirmWhatATakeoverLeavesOut(t *testing.T) {
 		if w.only(t, seed) == h {
 			t.Errorf("seed %d: no takeover", seed)
 		}
-		if _, err := h.current().Sync(t.Context()); !errors.Is(err, errkind.ErrRefused) {
+		if _, err := h.current().host.Sync(t.Context()); !errors.Is(err, errkind.ErrRefused) {
 			t.Errorf("seed %d: a sync on a standby returned %v", seed, err)
 		}
 	})
@@ -280,7 +177,7 @@ func TestSyncOfAReplacedPrimaryFails(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		time.AfterFunc(5*time.Second, func() { route(healthy, h) })
-		if _, err := h.current().Sync(ctx); !errors.Is(err, errkind.ErrRefused) {
+		if _, err := h.current().host.Sync(ctx); !errors.Is(err, errkind.ErrRefused) {
 			t.Errorf("seed %d: %v", seed, err)
 		}
 		time.Sleep(20 * time.Second)
@@ -318,7 +215,7 @@ func TestReloadNeedsNoBucket(t *testing.T) {
 	alone(t, 2, func(t *testing.T, seed uint64, w *world, h *simHost) {
 		route(stall, h)
 		time.Sleep(20 * time.Second)
-		restarted, err := h.current().Reload(t.Context())
+		restarted, err := h.current().host.Reload(t.Context())
 		if !restarted || err != nil {
 			t.Fatalf("seed %d: %t, %v", seed, restarted, err)
 		}

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -24,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 )
@@ -73,21 +73,38 @@ func (w realWriter) pass(path string, offset int64, data []byte) bool {
 	return w.p.Admit(gate.Write{File: id, Path: path, Offset: offset, Data: data})
 }
 
-func (d realDisk) OpenWriter(ctx context.Context, p *primary.Primary) (primary.Writer, error) {
-	w, err := primary.OpenLocalWriter(ctx, p)
-	return realWriter{w, p, d.b, new(atomic.Int32)}, err
+func (d realDisk) OpenWriter(ctx context.Context, p *primary.Primary, c replicator.Config) (primary.Writer, error) {
+	c.Litestream = &simLitestream{replica: c.Host.Replica}
+	w, err := primary.OpenLocalWriter(ctx, p, c)
+	if err != nil {
+		return nil, err
+	}
+	return realWriter{w, p, c.Host, d.b}, nil
+}
+
+// realWriter is the shipped writer with the simulator's application.
+type realWriter struct {
+	primary.Writer
+	p    *primary.Primary
+	host *host.Host
+	b    *boot
+}
+
+func (w realWriter) Start(auditPeriod time.Duration) (func() error, error) {
+	w.b.do(func() { w.b.primary, w.b.writer = w.p, w })
+	return w.Writer.Start(auditPeriod)
 }
 
 // useDirectory gives n the host's files.
 func (b *boot) useDirectory(n *node) (err error) {
-	n.Owner, n.Retention = localfile.NewOwner(layout.CatalogOf(b.root), bucket.Options{}, n.Replica, n.Log), time.Hour
-	n.FilePoll = 100 * time.Millisecond
-	n.MayOffload, n.AfterStep = func() bool { return false }, b.afterStep
-	n.ReportStray = func(path string) { b.change(func() { b.violate("%s takes %s for modified", b.name, path) }) }
-	n.Disk = realDisk{host.LocalDisk{Host: n.Host}, b}
-	n.Directory.Create()
-	if n.Dir, err = statedir.Lock(n.Path); err == nil {
-		n.Dir.Owner.Host = b.name
+	n.host.Owner, n.host.Retention = localfile.NewOwner(layout.CatalogOf(b.root), bucket.Options{}, n.host.Replica, n.host.Log), time.Hour
+	n.host.FilePoll = 100 * time.Millisecond
+	n.host.MayOffload, n.host.AfterStep = func() bool { return false }, b.afterStep
+	n.host.ReportStray = func(path string) { b.change(func() { b.violate("%s takes %s for modified", b.name, path) }) }
+	n.host.Disk = realDisk{host.LocalDisk{Host: n.host}, b}
+	n.host.Directory.Create()
+	if n.host.Dir, err = statedir.Lock(n.host.Path); err == nil {
+		n.host.Dir.Owner.Host = b.name
 	}
 	return err
 }
@@ -124,7 +141,7 @@ func (w realWriter) Spawn() (*child.Process, error) {
 				break
 			}
 			if !r.confirmed.IsZero() && !r.deleted && !present[id] {
-				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, monitorOf(w.p).Epoch.Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
+				b.violate("%s starts in epoch %d without row %d of %s, committed after %s and replicated after %s", b.name, w.p.Epoch().Number, id, r.file, r.at.Sub(b.began), r.confirmed.Sub(b.began))
 				break
 			}
 			if r.isOwed(r.unsynced) && !r.deleted && !present[id] {
@@ -142,7 +159,7 @@ func (w realWriter) transact(start int) {
 	var through time.Time
 	var id int
 	var name string
-	if h := w.p.CurrentHealth(); h.Role == replica.RolePrimary && h.Ready {
+	if h := w.host.CurrentHealth(); h.Role == replica.RolePrimary && h.Ready {
 		through = time.Now().Add(-replica.Seconds(h.Lag) - 100*time.Millisecond) // the lag knows of a commit only after a sample
 	}
 	b.do(func() {
@@ -192,7 +209,7 @@ func (w realWriter) transact(start int) {
 				b.acknowledge(&b.rows[id].promise)
 			}
 		})
-		b.syncAfter(w.p, func() { b.rows[id].confirmed = cmp.Or(b.rows[id].confirmed, time.Now()) })
+		b.syncAfter(func() { b.rows[id].confirmed = cmp.Or(b.rows[id].confirmed, time.Now()) })
 	}
 }
 

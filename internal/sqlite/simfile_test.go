@@ -33,8 +33,8 @@ func (d simDisk) CarryOut(ctx context.Context, r plan.Request) error {
 }
 
 func (d simDisk) observe(f *plan.File) {
-	saved := d.node.Dir.State
-	f.Role, f.SealAtStart = d.node.Role(), saved.SealAtStart
+	saved := d.node.host.Dir.State
+	f.Role, f.SealAtStart = d.node.host.Role(), saved.SealAtStart
 	d.do(func() {
 		f.Vouched = saved.Updating || d.end.TXID > 0
 		switch {
@@ -65,7 +65,7 @@ func (d simDisk) perform(ctx context.Context, step plan.Step, f *plan.File) erro
 	case plan.Unseal:
 		d.change(func() { d.sealed = false })
 	case plan.Assess:
-		included, err := d.node.Replica.Includes(ctx, end)
+		included, err := d.node.host.Replica.Includes(ctx, end)
 		d.do(func() {
 			switch {
 			case known && included:
@@ -81,9 +81,9 @@ func (d simDisk) perform(ctx context.Context, step plan.Step, f *plan.File) erro
 		f.Kept = true
 		d.change(func() { d.kept = append(d.kept, d.db) })
 	case plan.Continue:
-		return d.node.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: d.db.marker.Database, Position: end})
+		return d.node.host.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: d.db.marker.Database, Position: end})
 	case plan.Discard:
-		return d.node.Dir.Save(statedir.State{Role: replica.RoleStandby, Updating: true})
+		return d.node.host.Dir.Save(statedir.State{Role: replica.RoleStandby, Updating: true})
 	default:
 		return fmt.Errorf("the simulated file has no step %q", step)
 	}

@@ -225,7 +225,7 @@ func TestStandbyThatIsBehindNeedsAPerson(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		w.requireStarts(t, seed, 1)
 		other := w.others(primary)[0]
-		if reason := other.current().CurrentHealth().FailoverReason; !strings.Contains(reason, "may lose the commits of "+primary.name) {
+		if reason := other.current().host.CurrentHealth().FailoverReason; !strings.Contains(reason, "may lose the commits of "+primary.name) {
 			t.Errorf("seed %d: the standby says %q", seed, reason)
 		}
 		if reply := other.promote(false); !reply.Refused || !strings.Contains(reply.Error, "--allow-data-loss") {
@@ -274,7 +274,7 @@ func TestLoneHostComesBackWithAnEmptyDisk(t *testing.T) {
 			h.powerOn()
 			time.Sleep(20 * time.Second)
 			h.restart() // during its wait for the lease
-			time.Sleep(failover.LongLease + 20*time.Second)
+			time.Sleep(failover.LoneSilence + 20*time.Second)
 			w.only(t, seed)
 		}
 	})
@@ -321,22 +321,22 @@ func (w *world) misread(primary *simHost) {
 	for stored := false; !stored; time.Sleep(time.Millisecond) {
 		w.do(func() {
 			b := primary.boot
-			stored = primary.misreads == 0 && w.objects[b.node.Replica.Increment(b.pending.at).Key] != nil
+			stored = primary.misreads == 0 && w.objects[b.node.host.Replica.Increment(b.pending.at).Key] != nil
 		})
 	}
 }
 
 func TestStandbyThatDisagreesWithTheBucketRestoresASnapshot(t *testing.T) {
 	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
-		current, epoch := w.synchronous(primary), primary.current().CurrentHealth().Epoch
+		current, epoch := w.synchronous(primary), primary.current().host.CurrentHealth().Epoch
 		w.misread(primary)
 		if gap := w.longestGap(20 * time.Second); gap > time.Second {
 			t.Errorf("seed %d: no commit for %s", seed, gap)
 		}
-		if h := primary.current().CurrentHealth(); h.Epoch != epoch+1 || !h.FailoverReady {
+		if h := primary.current().host.CurrentHealth(); h.Epoch != epoch+1 || !h.FailoverReady {
 			t.Fatalf("seed %d: the primary of epoch %d now has %+v", seed, epoch, h)
 		}
-		if receiver := current.current().Receiver; receiver.State().Dispute == nil && !layout.Exists(receiver.Dir+"."+stream.DisputedLabel) {
+		if receiver := current.current().host.Receiver; receiver.State().Dispute == nil && !layout.Exists(receiver.Dir+"."+shipping.DisputedLabel) {
 			t.Errorf("seed %d: the standby has not kept its log", seed)
 		}
 		primary.powerOff()
@@ -381,6 +381,25 @@ func TestUnusableLogNeedsAPerson(t *testing.T) {
 
 // hazards are the sequences that break a simpler rule. Each names the bug that it must expose.
 var hazards = map[mutation.Mutation]func(w *world, primary, current *simHost){
+	// A primary that still called itself lone would start beside the standby that has replaced it.
+	mutation.LoneHostAcceptsAStandby: func(w *world, primary, _ *simHost) {
+		for _, h := range w.others(primary) {
+			w.retire(h)
+		}
+		time.Sleep(20*time.Second + w.upTo(4*time.Second))
+		var before int
+		w.do(func() { before = w.protected })
+		w.addHost()
+		for isProtected := false; !isProtected; time.Sleep(50 * time.Millisecond) {
+			w.do(func() { isProtected = w.protected > before })
+		}
+		_ = simDisk{primary.boot}.FlushWALs()
+		primary.powerOff()
+		route(stall, primary)
+		cutLink(primary)
+		primary.powerOn()
+		time.Sleep(2 * time.Minute)
+	},
 	// One standby claims while the primary goes on through another.
 	mutation.AnyStandbyTakesOver: func(w *world, primary, current *simHost) {
 		cutLink(current)

@@ -24,11 +24,11 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
-	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
@@ -64,20 +64,21 @@ type image struct {
 
 // files is a host's disk.
 type files struct {
-	state    statedir.State
-	exists   bool
-	db       image
-	wal      dbfile.WALPosition
-	frames   map[dbfile.WALPosition]image // the file at each position
-	upload   dbfile.WALPosition           // of the last one that a standby has applied
-	unsynced int                          // commits since the last fsync
-	staged   replica.Position             // Litestream's last local file
-	stagedAt dbfile.WALPosition
-	pending  stagedUpload
-	sealed   bool
-	end      replica.Position // that the sealed file equals, if that is known
-	kept     []image
-	root     string // of a directory, which replaces all the above
+	state               statedir.State
+	exists              bool
+	db                  image
+	wal                 dbfile.WALPosition
+	frames              map[dbfile.WALPosition]image // the file at each position
+	upload              dbfile.WALPosition           // of the last one that a standby has applied
+	unsynced            int                          // commits since the last fsync
+	staged              replica.Position             // Litestream's last local file
+	stagedAt            dbfile.WALPosition
+	pending             stagedUpload
+	sealed              bool
+	end                 replica.Position // that the sealed file equals, if that is known
+	kept                []image
+	hasRun, wasReplaced bool   // see mayRunBeside
+	root                string // of a directory, which replaces all the above
 }
 
 // boot is a host from power on to power off. Its fields are guarded by world.mu.
@@ -89,15 +90,15 @@ type boot struct {
 
 	node      *node
 	listening bool
-	monitor   *primary.Monitor
-	terminate func()       // SIGTERM
-	app       *child.Lease // nil while no application runs
+	primary   *primary.Primary // the last one
+	writer    primary.Writer   // likewise
+	terminate func()           // SIGTERM
+	app       *child.Lease     // nil while no application runs
 	killed    time.Time
 	paused    time.Time // zero unless holdfast has paused the application
 	terms     guard.Terms
 	started   int // the application's place in the history
 
-	counted      countedUpload
 	committing   *commit // of the application, at the gate
 	processes    int
 	lastCommit   walGrowth
@@ -131,68 +132,79 @@ func (h *simHost) powerOn() {
 }
 
 func (b *boot) run(owner replica.Owner) {
-	n := &node{Host: &host.Host{Disk: simDisk{b}, Clock: b.clock}, promotions: make(chan standby.Request)}
-	n.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Async: b.async}
-	n.Automatic = !b.follows || b.name == "host0"
+	n := &node{host: &host.Host{Disk: simDisk{b}, Clock: b.clock}, promotions: make(chan standby.Request)}
+	n.host.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, Retention: time.Hour, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Async: b.async}
+	n.options.policy = b.policy()
+	n.host.Automatic = n.options.policy == role.Run
 	if b.manual {
-		n.Automatic, n.FenceAfter, n.Stretch, n.options.Rejoin = false, 0, false, true
+		n.host.FenceAfter, n.host.Stretch = 0, false
+	}
+	if b.fenceAfter > 0 {
+		n.host.FenceAfter, n.host.Stretch = b.fenceAfter, false
 	}
 	if b.noExec {
-		n.Exec = ""
+		n.host.Exec = ""
 	}
-	var replicates bool
-	b.do(func() { replicates = b.manual && b.name == "host0" && !b.rejoins })
-	n.Owner = localfile.NewOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
+	n.host.Owner = localfile.NewOwner(b.name, bucket.Options{}, replica.New(b), b.logger())
 	var last statedir.State
 	var commitLog string
 	b.do(func() {
 		b.processes++
 		last, commitLog = b.state, filepath.Join(b.logs, b.state.Node)
-		n.LinkKey, n.LinkAddresses = fmt.Sprint(owner.Instance, "-", b.processes), []string{b.name}
+		n.host.LinkKey, n.host.LinkAddresses = fmt.Sprint(owner.Instance, "-", b.processes), []string{b.name}
 	})
-	n.Dial = b.dial(n.LinkKey)
-	n.Dir, _ = statedir.NewVirtual(owner, last, func(data []byte) error {
+	n.host.Dial = b.dial(n.host.LinkKey)
+	n.host.Dir, _ = statedir.NewVirtual(owner, last, func(data []byte) error {
 		var saved statedir.State
 		err := json.Unmarshal(data, &saved)
 		b.change(func() { b.state = saved })
 		return cmp.Or(err, b.powered.Err())
 	})
-	defer n.Dir.Handle.Close()
+	defer n.host.Dir.Handle.Close()
 	if b.root != "" {
 		if err := b.useDirectory(n); err != nil {
 			panic(err)
 		}
-		defer n.Dir.Close()
-		defer n.StampAtExit()
+		defer n.host.Dir.Close()
+		defer n.host.StampAtExit()
 	}
 	ctx, terminate := context.WithCancel(b.powered)
 	defer terminate()
 	n.prepareRoles(commitLog)
 	b.do(func() { b.node, b.terminate, b.listening = n, terminate, true })
 	defer b.do(func() { b.listening = false })
-	n.SealAtStart(ctx)
+	n.host.SealAtStart(ctx)
 	b.do(func() { b.booted = true })
-	role := func(ctx context.Context) error { return n.lead(ctx, n.replicate) }
-	if !replicates {
-		defer routine.Background(ctx, n.WatchPrimary)()
-		defer routine.Background(ctx, n.SendReports)()
-		role = n.runFollow
+	if n.options.follows() {
+		defer routine.Background(ctx, n.host.WatchPrimary)()
+		defer routine.Background(ctx, n.host.SendReports)()
 	}
-	if n.Automatic {
-		role = n.runAutomatic
-	}
-	switch err := role(ctx); {
-	case err == nil, ctx.Err() != nil:
+	switch _, cause := n.runRoles(ctx); {
+	case cause.Err == nil, ctx.Err() != nil:
 	case !b.manual:
-		b.do(func() { b.violate("%s needs a person: %v", b.name, err) })
-	case errors.Is(err, localfile.ErrStale): // a person follows the advice to move the file away
+		b.do(func() { b.violate("%s needs a person: %v", b.name, cause.Err) })
+	case cause.Event == role.Stale: // a person follows the advice to move the file away
 		b.change(func() {
 			b.archived = append(b.archived, b.db)
 			b.files = files{state: b.state, kept: b.kept}
 		})
-	case errors.Is(err, host.ErrSuperseded): // after any other error, the service manager tries again
+	case cause.Event == role.Superseded: // after any other error, the service manager tries again
 		b.do(func() { b.rejoins = true })
 	}
+}
+
+func (b *boot) policy() (p role.Policy) {
+	b.do(func() {
+		switch isFirst := b.name == "host0"; {
+		case b.manual && isFirst && !b.rejoins:
+			p = role.Replicate
+		case b.manual:
+			p = role.FollowAndRejoin
+		case b.follows && !isFirst:
+			p = role.Follow
+		}
+	})
+	return p
 }
 
 // logger prints with HOLDFAST_SIM_LOG=1.
@@ -279,7 +291,7 @@ func (g simGuard) Permit(t guard.Terms) {
 }
 
 func (b *boot) download(ctx context.Context, p replica.Position) (content image, at dbfile.WALPosition, err error) {
-	err = b.node.Replica.Download(ctx, b.node.Replica.Increment(p).Key, func(body io.Reader) error {
+	err = b.node.host.Replica.Download(ctx, b.node.host.Replica.Increment(p).Key, func(body io.Reader) error {
 		data, err := io.ReadAll(body)
 		if err != nil {
 			return err
@@ -348,8 +360,18 @@ func (d simDisk) RequireEqual(ctx context.Context, p replica.Point) error {
 	return err
 }
 
-func (d simDisk) OpenWriter(_ context.Context, p *primary.Primary) (primary.Writer, error) {
-	return simWriter{d.boot, p}, d.powered.Err()
+func (d simDisk) LastUpload(epoch uint64) (at dbfile.WALPosition) {
+	d.do(func() {
+		if d.staged.Epoch == epoch {
+			at = d.stagedAt
+		}
+	})
+	return at
+}
+
+func (d simDisk) HasWriter() (console bool) {
+	d.do(func() { console = d.console })
+	return console
 }
 
 type simCopy struct {
@@ -358,9 +380,10 @@ type simCopy struct {
 }
 
 func (c simCopy) Usable() bool {
-	return simDisk{c.boot}.Present() && c.s.Dir.Role == replica.RoleStandby && !c.s.Dir.Discarded()
+	return simDisk{c.boot}.Present() && c.s.host.Dir.Role == replica.RoleStandby && !c.s.host.Dir.Discarded()
 }
 func (c simCopy) CheckFile(context.Context, bool) error { return c.powered.Err() }
+func (c simCopy) Databases() int                        { return 1 }
 func (c simCopy) CanLead(context.Context) error         { return nil }
 func (c simCopy) LastVerified() time.Time               { return time.Time{} }
 func (c simCopy) CheckReaders() error                   { return nil }
@@ -369,9 +392,9 @@ func (c simCopy) Release()                              {}
 func (c simCopy) Close()                                {}
 
 func (c simCopy) Enter(epoch uint64) error {
-	next := c.s.Dir.State
+	next := c.s.host.Dir.State
 	next.Position.Epoch = epoch
-	return c.s.Dir.Save(next)
+	return c.s.host.Dir.Save(next)
 }
 
 // Bases has half of the promotions build on the bucket's files.
@@ -383,9 +406,9 @@ func (c simCopy) Bases(at replica.Position) map[string]*localfile.Base {
 }
 
 func (c simCopy) Advance(ctx context.Context, limit uint64) error {
-	for next := c.s.Dir.Position; next.TXID < limit; {
+	for next := c.s.host.Dir.Position; next.TXID < limit; {
 		next.TXID++
-		if err := c.update(ctx, c.s.Dir.Database, next); errors.Is(err, bucket.ErrNotFound) {
+		if err := c.update(ctx, c.s.host.Dir.Database, next); errors.Is(err, bucket.ErrNotFound) {
 			break
 		} else if err != nil {
 			return err
@@ -415,217 +438,7 @@ func (c simCopy) update(ctx context.Context, database string, at replica.Positio
 		c.exists, c.sealed, c.db, c.wal, c.unsynced = true, true, content, dbfile.WALPosition{}, 0
 		c.staged, c.end, c.upload = replica.Position{}, replica.Position{}, wal
 	})
-	return c.s.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: database, Position: at})
-}
-
-func monitorOf(p *primary.Primary) *primary.Monitor {
-	m, _ := p.Current()
-	return m
-}
-
-type simWriter struct {
-	*boot
-	p *primary.Primary
-}
-
-func (w simWriter) Check(*primary.Monitor) error { return simDisk{w.boot}.Writable() }
-func (w simWriter) InPlace() error               { return nil }
-func (w simWriter) StartLitestream() (*child.Process, error) {
-	return child.NewProcess(-1, func() {}, nil), nil
-}
-
-func (simWriter) SyncLitestream(context.Context, bool) (uint64, error) {
-	return 0, litestream.ErrNoAnswer
-} // replicate uploads by itself
-
-func (simWriter) CheckpointedRevision() int64 { return 0 }
-
-func (w simWriter) HasOtherWriter() (console bool) {
-	w.do(func() { console = w.console })
-	return console
-}
-
-func (w simWriter) PrepareWrites() error {
-	w.change(func() {
-		w.exists = true
-		if w.wal.Salt == 0 {
-			w.wal.Salt = 1 + w.random.Uint64N(1<<62)
-		}
-	})
-	return w.powered.Err()
-}
-
-// Close checkpoints, as the last connection does, if everything is uploaded.
-func (w simWriter) Close() {
-	if w.HasOtherWriter() { // which may commit meanwhile
-		time.Sleep(100 * time.Millisecond)
-	}
-	w.change(func() {
-		if !w.console && !w.writesLocked && w.stagedAt.Includes(w.wal) && w.random.IntN(2) == 0 {
-			w.wal, w.unsynced = dbfile.WALPosition{}, 0
-		}
-	})
-}
-
-func (w simWriter) mark(e *replica.Epoch) {
-	w.change(func() {
-		if w.sealed {
-			w.violate("%s marks a sealed file", w.name)
-		}
-		w.db.marker, w.unsynced = dbfile.Marker{Database: e.Database, Epoch: e.Number, Revision: w.db.marker.Revision + 1}, 0
-		w.writeFrame()
-	})
-}
-
-func (w simWriter) PinWAL(e *replica.Epoch, txid uint64, beforeResume func()) (continuous bool) {
-	w.do(func() { continuous = w.staged.Epoch == e.Number && w.staged.TXID >= txid && w.wal.Includes(w.stagedAt) })
-	beforeResume()
-	if continuous {
-		w.mark(e)
-	}
-	return continuous
-}
-
-func (w simWriter) PrepareEpoch(e *replica.Epoch, txid uint64) error {
-	if txid == 0 {
-		w.mark(e)
-		w.change(func() { w.staged, w.stagedAt = replica.Position{Epoch: e.Number}, dbfile.WALPosition{} })
-	}
-	return w.powered.Err()
-}
-
-func (w simWriter) StageFirst(e *replica.Epoch, b *localfile.Base) (increment []byte, _ error) {
-	w.do(func() {
-		w.staged.TXID = b.TXID
-		increment = w.stage(b.TXID).data
-	})
-	return increment, nil
-}
-
-func (w simWriter) CarryOver(b replica.Base, e *replica.Epoch) ([]byte, error) {
-	w.mark(e)
-	w.do(func() { w.staged.Epoch = e.Number })
-	return w.StageFirst(e, &localfile.Base{Base: b})
-}
-
-// Secure waits until the monitor counts an upload that has every commit so far.
-func (w simWriter) Secure(ctx context.Context, m *primary.Monitor) error {
-	var head *commit
-	w.do(func() { head = w.db.head })
-	m.UploadNow.Send()
-	return wait.Until(ctx, 5*time.Millisecond, func() (done bool) {
-		w.do(func() { done = w.counted.monitor == m && w.counted.head.includes(head) })
-		return done
-	})
-}
-
-func (w simWriter) Heartbeat(m *primary.Monitor) replica.Heartbeat {
-	beat := m.BasicHeartbeat()
-	w.do(func() { beat.Revision = w.db.marker.Revision })
-	return beat
-}
-
-// Replicate uploads the file once per interval. As with Litestream, a file that was prepared is sent until it arrives.
-func (w simWriter) Replicate(ctx context.Context, m *primary.Monitor) {
-	w.do(func() { w.monitor = m })
-	sampling := routine.Background(ctx, func(ctx context.Context) { routine.Every(ctx, 200*time.Millisecond, w.p.Lease.Check) })
-	defer sampling()
-	for pause := time.Duration(0); m.UploadNow.Await(ctx, pause) && w.powered.Err() == nil; pause = simInterval {
-		if m.StoreLink(ctx) != nil {
-			continue
-		}
-		m.Confirm(0)
-		var upload stagedUpload
-		var head *commit
-		w.do(func() { upload, head = w.stage(m.Position()), w.db.head })
-		if upload.data == nil {
-			if _, leaving := w.p.Current(); !leaving {
-				w.do(func() { w.counted = countedUpload{m, head} })
-			}
-			continue
-		}
-		request, cancel := context.WithTimeout(context.WithValue(ctx, uploadKey{}, true), replica.RequestTimeout)
-		err := w.request(request, true, func() {
-			w.store(w.p.Replica.Increment(upload.at).Key, upload.data)
-			if _, leaving := w.p.Current(); !leaving && w.monitor == m { // otherwise the next epoch's parent may be fixed already
-				w.countReplicated(upload.head)
-			}
-		})
-		cancel()
-		if err == nil && m.Confirm(upload.at.TXID) {
-			w.do(func() {
-				w.countReplicated(upload.head)
-				w.counted = countedUpload{m, upload.head}
-			})
-		}
-	}
-}
-
-// countReplicated requires a running application's commit of every later primary. The caller holds world.mu.
-func (w simWriter) countReplicated(c *commit) {
-	if w.writing() && w.app == w.p.Lease && !w.replicated.includes(c) {
-		w.replicated = c
-	}
-}
-
-type countedUpload struct {
-	monitor *primary.Monitor
-	head    *commit
-}
-
-type stagedUpload struct {
-	at   replica.Position
-	head *commit
-	data []byte
-}
-
-// stage returns the file that follows the uploaded one, if there is anything to upload. The caller holds world.mu.
-func (b *boot) stage(uploaded uint64) stagedUpload {
-	if b.staged.TXID > uploaded {
-		return b.pending
-	} else if b.stagedAt == b.wal {
-		return stagedUpload{}
-	}
-	b.staged.TXID++
-	b.stagedAt = b.wal
-	const pageSize = 4096
-	header, _ := (&ltx.Header{
-		Version: ltx.Version, PageSize: pageSize, Commit: 1, MinTXID: ltx.TXID(b.staged.TXID), MaxTXID: ltx.TXID(b.staged.TXID), Timestamp: time.Now().UnixMilli(),
-		WALOffset: 32, WALSize: b.wal.Frames * (pageSize + 24), WALSalt1: uint32(b.wal.Salt >> 32), WALSalt2: uint32(b.wal.Salt),
-	}).MarshalBinary()
-	read := b.db
-	if b.misreads > 0 && read.head != nil {
-		b.misreads--
-		read.head = read.head.parent
-	}
-	b.pending = stagedUpload{b.staged, read.head, append(header, b.pageOf(read)...)}
-	return b.pending
-}
-
-func (w simWriter) Flush(patience time.Duration) error {
-	w.mark(monitorOf(w.p).Epoch)
-	return w.FlushAgain(patience)
-}
-
-func (w simWriter) LockOthers() { w.do(func() { w.writesLocked = true }) }
-
-// FlushAgain waits for the commits so far.
-func (w simWriter) FlushAgain(patience time.Duration) error {
-	m := monitorOf(w.p)
-	var wal dbfile.WALPosition
-	w.do(func() { wal = w.wal })
-	for began := time.Now(); time.Since(began) < patience; {
-		var done bool
-		w.do(func() { done = w.stagedAt.Includes(wal) && w.staged.TXID == m.Position() })
-		if done {
-			return nil
-		}
-		m.UploadNow.Send()
-		if !wait.Sleep(w.powered, 100*time.Millisecond) {
-			break
-		}
-	}
-	return errors.New("the upload made no progress")
+	return c.s.host.Dir.Save(statedir.State{Role: replica.RoleStandby, Database: database, Position: at})
 }
 
 // commit adds a transaction that passes no gate to the file. The caller holds world.mu.
@@ -643,10 +456,14 @@ func (b *boot) add(c *commit) {
 }
 
 // Spawn checks that the file has every commit that was replicated, confirmed or acknowledged.
-func (w simWriter) Spawn() (*child.Process, error) {
+func (w *simWriter) Spawn() (*child.Process, error) {
 	w.change(func() {
+		if w.isOvertaken() {
+			return
+		}
+		w.replaceLoneHosts()
 		if !w.db.head.includes(w.replicated) {
-			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, monitorOf(w.p).Epoch.Number, w.replicated.number)
+			w.violate("%s starts in epoch %d without the replicated commit %d", w.name, w.p.Epoch().Number, w.replicated.number)
 		}
 		if !w.db.head.includes(w.confirmed) {
 			w.violate("%s starts without commit %d, which a sync has confirmed", w.name, w.confirmed.number)
@@ -655,7 +472,7 @@ func (w simWriter) Spawn() (*child.Process, error) {
 	})
 	return w.startApplication(w.p, func(start int) {
 		if c := w.commitBehindGate(w.p, start); c != nil {
-			w.syncAfter(w.p, func() { w.confirm(c) })
+			w.syncAfter(func() { w.confirm(c) })
 		}
 	})
 }
@@ -688,23 +505,25 @@ func (b *boot) startApplication(p *primary.Primary, transact func(start int)) (*
 		return nil, errors.New("the lease has ended")
 	}
 	b.change(func() {
+		b.replaceLoneHosts()
 		for _, other := range b.hosts {
-			if other.boot.writing() && !b.unleased {
+			if other.boot.writing() && !b.unleased && !b.mayRunBeside(other.boot) {
 				b.violate("%s starts its application while that of %s writes", b.name, other.name)
 			}
 		}
-		epoch := monitorOf(p).Epoch.Number
+		epoch := p.Epoch().Number
 		var previous uint64
 		if n := len(b.starts); n > 0 {
 			previous = b.starts[n-1].epoch
 		}
-		if epoch < previous {
+		if epoch < previous && !b.isOvertaken() {
 			b.violate("epoch %d runs after epoch %d", epoch, previous)
 		}
 		if terms.Until == 0 && !b.manual {
 			b.violate("%s starts its application without a lease", b.name)
 		}
 		b.app, b.terms, b.killed, b.paused = p.Lease, terms, time.Time{}, time.Time{}
+		b.hasRun = true
 		b.starts = append(b.starts, start{b.simHost, epoch, time.Now(), b.beats[fmt.Sprintf("holdfast/heartbeats/%010d.json", previous)]})
 		g.start, b.started = len(b.starts), len(b.starts)
 	})

@@ -50,12 +50,12 @@ func (b *boot) dial(key string) link.Dialer {
 			switch {
 			case route.hang, frozen:
 				continue
-			case route.refuse, n == nil, n.LinkKey != primary.Key:
+			case route.refuse, n == nil, n.host.LinkKey != primary.Key:
 				return nil, errors.New("connection refused")
 			}
 			near, far := b.connect(peer)
 			go func() {
-				n.ServeLink(far, key)
+				n.host.ServeLink(far, key)
 				_ = far.Close()
 			}()
 			return near, nil
@@ -146,7 +146,7 @@ type simSource struct {
 	sums    map[dbfile.WALPosition]dbfile.WALChecksum // of the frames that were sent
 }
 
-func (w simWriter) Capture() shipping.Source {
+func (w *simWriter) Capture() shipping.Source {
 	return &simSource{boot: w.boot, turn: make(chan struct{}, 1)}
 }
 
@@ -171,11 +171,12 @@ func (s *simSource) Begin(session *shipping.Session) (err error) {
 	return err
 }
 
-func (s *simSource) Poll(session *shipping.Session) {
+func (s *simSource) Poll(session *shipping.Session) (isBusy bool) {
 	defer s.lock()()
 	if s.session == session {
 		s.catchUp()
 	}
+	return true
 }
 
 func (s *simSource) catchUp() {
@@ -214,19 +215,16 @@ func (s *simSource) send(db image) uint64 {
 	return sequence
 }
 
-func (s *simSource) Admit(session *shipping.Session, _ gate.Write) bool {
-	unlock := s.lock()
+func (s *simSource) Record(session *shipping.Session, _ gate.Write) shipping.Ticket {
+	defer s.lock()()
 	if session == nil || s.session != session {
-		unlock()
-		return true
+		return shipping.Ticket{}
 	}
 	s.catchUp()
 	var db image
 	s.do(func() { db = image{s.committing, s.db.marker} })
 	s.offered, s.offerAt = db.head, s.send(db)
-	sequence := s.offerAt
-	unlock()
-	return session.Await(sequence)
+	return shipping.Ticket{Sequence: s.offerAt}
 }
 
 func (s *simSource) Settled(session *shipping.Session) (uint64, bool) {
@@ -280,7 +278,11 @@ type promise struct {
 func (b *boot) acknowledge(p *promise) {
 	*p = promise{acknowledged: !b.async || b.checksAsync, protected: b.recordedStandby().Current}
 	if p.protected {
+		b.hadStandby = true
 		b.protected++
+	}
+	if b.isOvertaken() {
+		*p = promise{} // it stays in this host's file
 	}
 	if last := b.starts[len(b.starts)-1].host; last != b.simHost && p.acknowledged {
 		b.violate("%s acknowledges a commit after the application of %s has started", b.name, last.name)
@@ -294,7 +296,7 @@ func (p promise) isOwed(lostByItsDisk bool) bool {
 
 // recordedStandby returns the newest record of this host. The caller holds world.mu.
 func (b *boot) recordedStandby() (s replica.Standby) {
-	prefix := "holdfast/standbys/" + b.node.Dir.Owner.Instance + "/"
+	prefix := "holdfast/standbys/" + b.node.host.Dir.Owner.Instance + "/"
 	i, _ := slices.BinarySearch(b.keys, prefix+"~")
 	if i > 0 && strings.HasPrefix(b.keys[i-1], prefix) {
 		_ = json.Unmarshal(b.objects[b.keys[i-1]], &s)
@@ -335,7 +337,7 @@ func (c simCopy) Replay(_ context.Context, tail localfile.Tail) error {
 	if len(tail[""]) == 0 {
 		return nil
 	}
-	if err := c.s.Dir.Save(statedir.State{Role: replica.RoleStandby, Position: c.s.Dir.Position, Updating: true}); err != nil {
+	if err := c.s.host.Dir.Save(statedir.State{Role: replica.RoleStandby, Position: c.s.host.Dir.Position, Updating: true}); err != nil {
 		return err
 	}
 	return tail[""].Apply(c)

@@ -8,53 +8,88 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/superfly/ltx"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 )
 
 const simPageSize = 4096
 
-// realWriter is the shipped writer with a Litestream that lives in the simulator. That never checkpoints or compacts.
-type realWriter struct {
-	primary.Writer
-	p *primary.Primary
-	b *boot
+// simLitestream is a Litestream that lives in the simulator. It never checkpoints or compacts.
+type simLitestream struct {
+	replica *replica.Replica
 
-	litestream *atomic.Int32 // 1 while it runs
+	mu        sync.Mutex
+	instances []*simInstance
 }
 
-func (w realWriter) Replicate(ctx context.Context, m *primary.Monitor) {
-	w.b.do(func() { w.b.monitor = m })
-	w.Writer.Replicate(ctx, m)
+type simInstance struct {
+	litestream.Spec
+	replica  *replica.Replica
+	ctx      context.Context // ends with Close
+	end      func()
+	busy     routine.Lock
+	uploaded uint64 // 0 until it has asked the bucket
 }
 
-func (w realWriter) StartLitestream() (*child.Process, error) {
-	w.litestream.Store(1)
-	return child.NewProcess(-1, func() { w.litestream.Store(0) }, nil), nil
+func (l *simLitestream) Open(spec litestream.Spec) (litestream.Instance, error) {
+	i := &simInstance{Spec: spec, replica: l.replica, busy: routine.NewLock()}
+	if spec.Stream > 0 {
+		i.replica = l.replica.Streams(spec.Epoch)
+	}
+	i.ctx, i.end = context.WithCancel(context.Background())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.instances = append(l.instances, i)
+	return i, nil
 }
 
-// SyncLitestream stages the new commits, and uploads every staged file that the epoch lacks.
-func (w realWriter) SyncLitestream(ctx context.Context, _ bool) (uint64, error) {
-	m := monitorOf(w.p)
-	if w.litestream.Load() == 0 {
+func (l *simLitestream) Stop(time.Duration) {
+	l.mu.Lock()
+	all := l.instances
+	l.mu.Unlock()
+	for _, i := range all {
+		i.Close()
+	}
+}
+
+func (i *simInstance) Done() <-chan struct{} { return nil }
+func (i *simInstance) PID() int              { return -1 }
+
+func (i *simInstance) Close() {
+	i.end()
+	i.busy.Lock()
+	defer i.busy.Unlock()
+}
+
+func (i *simInstance) stagedFile(txid uint64) string {
+	return filepath.Join(i.StateDir, replica.Dir(i.Number()), "ltx/0", ltx.FormatFilename(ltx.TXID(txid), ltx.TXID(txid)))
+}
+
+// Sync stages the new commits, and uploads every staged file that the stream lacks.
+func (i *simInstance) Sync(bool) (uint64, error) {
+	i.busy.Lock()
+	defer i.busy.Unlock()
+	if i.ctx.Err() != nil {
 		return 0, litestream.ErrNoAnswer
 	}
-	last, err := w.stage(m.Epoch.Number)
-	for txid := m.Position() + 1; err == nil && txid <= last; txid++ {
-		var file []byte
-		if file, err = os.ReadFile(w.p.Dir.StagedFile(m.Epoch.Number, txid)); err == nil {
-			request, cancel := context.WithTimeout(ctx, replica.RequestTimeout)
-			err = w.p.Replica.Put(request, w.p.Replica.Increment(replica.Position{Epoch: m.Epoch.Number, TXID: txid}).Key, bytes.NewReader(file))
-			cancel()
+	last, err := i.stage()
+	if err == nil && i.uploaded == 0 {
+		var files []replica.File
+		files, err = i.replica.Level(i.ctx, i.Number(), 0, 0)
+		for _, f := range files {
+			i.uploaded = max(i.uploaded, f.Max)
 		}
+	}
+	for err == nil && i.uploaded < last {
+		err = i.upload(i.uploaded + 1)
 	}
 	if err != nil {
 		return 0, err
@@ -62,18 +97,36 @@ func (w realWriter) SyncLitestream(ctx context.Context, _ bool) (uint64, error) 
 	return last, nil
 }
 
+func (i *simInstance) upload(txid uint64) error {
+	file, err := os.ReadFile(i.stagedFile(txid))
+	if err != nil {
+		return err
+	}
+	request, cancel := context.WithTimeout(i.ctx, replica.RequestTimeout)
+	defer cancel()
+	if err := i.replica.Put(request, i.replica.Increment(replica.Position{Epoch: i.Number(), TXID: txid}).Key, bytes.NewReader(file)); err != nil {
+		return err
+	}
+	i.uploaded = txid
+	return nil
+}
+
 // stage writes a snapshot, or the WAL's frames since the last staged file. It returns the last TXID.
-func (w realWriter) stage(epoch uint64) (uint64, error) {
-	last := w.p.Dir.LastStaged(epoch)
-	from := dbfile.PositionOf(last)
-	to, err := w.p.DB.WAL()
-	if err != nil || from == to {
-		return uint64(last.MaxTXID), err
+func (i *simInstance) stage() (uint64, error) {
+	dir, err := os.Open(i.StateDir)
+	if err != nil {
+		return 0, err
+	}
+	defer dir.Close()
+	last := (&statedir.Dir{Handle: dir}).LastStaged(i.Number())
+	from, to := dbfile.PositionOf(last), dbfile.RecoveredEnd(i.Path)
+	if from == to {
+		return uint64(last.MaxTXID), nil
 	}
 	const frameSize = simPageSize + 24
 	pages, size := map[uint32][]byte{}, last.Commit
 	if last.MaxTXID == 0 {
-		file, err := os.ReadFile(w.p.Path)
+		file, err := os.ReadFile(i.Path)
 		if err != nil {
 			return 0, err
 		}
@@ -85,7 +138,7 @@ func (w realWriter) stage(epoch uint64) (uint64, error) {
 	if from.Salt != to.Salt {
 		from.Frames = 0
 	}
-	wal, err := os.Open(w.p.Path + "-wal")
+	wal, err := os.Open(i.Path + "-wal")
 	if err != nil {
 		return 0, err
 	}
@@ -98,7 +151,7 @@ func (w realWriter) stage(epoch uint64) (uint64, error) {
 		pages[binary.BigEndian.Uint32(frame)], size = frame[24:], binary.BigEndian.Uint32(frame[4:])
 	}
 	txid := last.MaxTXID + 1
-	return uint64(txid), writeLTX(w.p.Dir.StagedFile(epoch, uint64(txid)), pages, ltx.Header{
+	return uint64(txid), writeLTX(i.stagedFile(uint64(txid)), pages, ltx.Header{
 		Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: simPageSize, Commit: size, MinTXID: txid, MaxTXID: txid, Timestamp: time.Now().UnixMilli(),
 		WALOffset: 32 + from.Frames*frameSize, WALSize: int64(len(frames)), WALSalt1: uint32(to.Salt >> 32), WALSalt2: uint32(to.Salt),
 	})

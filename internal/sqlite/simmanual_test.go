@@ -77,7 +77,7 @@ func (w *world) primaries() []*simHost {
 	return slices.DeleteFunc(slices.Clone(w.hosts), func(h *simHost) bool {
 		var runs bool
 		h.do(func() { runs = h.boot.listening && h.boot.powered.Err() == nil })
-		return !runs || h.current().CurrentHealth().Role != replica.RolePrimary
+		return !runs || h.current().host.CurrentHealth().Role != replica.RolePrimary
 	})
 }
 
@@ -92,7 +92,7 @@ func (w *world) requireOnePrimary(t *testing.T) {
 	w.do(func() { head = primaries[0].boot.db.head })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	_, err := primaries[0].current().Sync(ctx)
+	_, err := primaries[0].current().host.Sync(ctx)
 	check(t, err)
 	time.Sleep(5 * time.Second)
 	w.do(func() {

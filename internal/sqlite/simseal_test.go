@@ -174,7 +174,7 @@ func TestBusyStandbyWatchesThePrimary(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		var n *node
 		w.do(func() { n = newcomer.boot.node })
-		if h := n.CurrentHealth(); !h.Has(alarm.SQLiteNoPrimary) || h.Ready {
+		if h := n.host.CurrentHealth(); !h.Has(alarm.SQLiteNoPrimary) || h.Ready {
 			t.Errorf("seed %d: %+v", seed, h)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -141,11 +142,11 @@ func (h *simHost) request(request standby.Request) standby.Reply {
 
 // damageReplica makes a primary move to a new epoch while its application runs.
 func (h *simHost) damageReplica() {
-	h.do(func() {
-		if m := h.boot.monitor; m != nil {
-			m.ReportDamage(replica.ErrDamaged)
-		}
-	})
+	var writer primary.Writer
+	h.do(func() { writer = h.boot.writer })
+	if writer != nil {
+		writer.RequestRepair(replica.ErrDamaged)
+	}
 }
 
 func (h *simHost) restart() {
@@ -183,7 +184,7 @@ func (w *world) loseDisk(victim *simHost) {
 	w.heal()
 	time.Sleep(35 * time.Second)
 	writers := w.writers()
-	if w.scratch != "" || w.async || w.cron || len(writers) != 1 || !writers[0].current().CurrentHealth().FailoverReady {
+	if w.scratch != "" || w.async || w.cron || len(writers) != 1 || !writers[0].current().host.CurrentHealth().FailoverReady {
 		return
 	}
 	victim.powerOff()
@@ -271,8 +272,8 @@ func randomFaults(t *testing.T, seeds uint64, s setup) {
 		}
 		w.heal()
 		time.Sleep(70 * time.Second) // late writes arrive for 30 s
-		if len(w.writers()) == 0 {   // a primary that was alone for a while has the long lease
-			time.Sleep(failover.LongLease)
+		if len(w.writers()) == 0 {   // the primary may have been a lone host
+			time.Sleep(failover.LoneSilence)
 		}
 		w.only(t, seed)
 		w.do(func() {
@@ -348,7 +349,7 @@ func TestRestartDuringItsHandoverRaisesNoAlarm(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 			var n *node
 			w.do(func() { n = primary.boot.node })
-			if h := n.CurrentHealth(); h.Has(alarm.SQLiteNoRole) {
+			if h := n.host.CurrentHealth(); h.Has(alarm.SQLiteNoRole) {
 				t.Fatalf("seed %d: %v", seed, h.Alarms)
 			}
 		}
@@ -385,9 +386,6 @@ func TestPowerCutDuringARestartOfADirectory(t *testing.T) {
 			h.powerOn()
 			w.addHost() // it must get every row from the bucket
 			time.Sleep(25 * time.Second)
-			if len(w.writers()) == 0 { // the cut came before the last heartbeat, so the lease of a single host still counts
-				time.Sleep(failover.LongLease)
-			}
 			w.only(t, seed)
 			w.requireSound(t, seed)
 		})

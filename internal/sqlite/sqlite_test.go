@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -38,8 +39,8 @@ func TestToken(t *testing.T) {
 	dir, err := statedir.Lock(filepath.Join(t.TempDir(), "db"))
 	check(t, err)
 	defer dir.Close()
-	n := &node{Host: &host.Host{Settings: host.Settings{Token: "secret"}, Owner: &localfile.Owner{File: &localfile.File{Replica: r, Dir: dir}}}}
-	n.ReportHealth(health.Starting)
+	n := &node{host: &host.Host{Settings: host.Settings{Token: "secret"}, Owner: &localfile.Owner{File: &localfile.File{Replica: r, Dir: dir}}}}
+	n.host.ReportHealth(health.Starting)
 	get := func(route, token string) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, route, nil)
 		r.Header.Set("Authorization", "Bearer "+token)
@@ -60,16 +61,16 @@ func TestJudgePromotion(t *testing.T) {
 		newest, writer *replica.Epoch
 		beat           replica.Heartbeat
 		silent         bool
-		want           outcome
+		want           role.Event
 	}{
-		"abandoned":            {own, own, replica.Heartbeat{State: replica.Stopped}, false, failed},
-		"still draining":       {other, own, replica.Heartbeat{State: replica.Starting}, false, pending},
-		"died before it ran":   {other, own, replica.Heartbeat{State: replica.Starting}, true, failed},
-		"on probation":         {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, false, pending},
-		"died on probation":    {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, true, succeeded},
-		"running":              {other, other, replica.Heartbeat{State: replica.Running}, false, succeeded},
-		"application failed":   {other, other, replica.Heartbeat{State: replica.Stopped, HandedBack: true}, false, handedBack},
-		"a third host has run": {other, other, replica.Heartbeat{State: replica.Starting}, true, succeeded},
+		"abandoned":            {own, own, replica.Heartbeat{State: replica.Stopped}, false, role.Done},
+		"still draining":       {other, own, replica.Heartbeat{State: replica.Starting}, false, role.Fenced},
+		"died before it ran":   {other, own, replica.Heartbeat{State: replica.Starting}, true, role.Done},
+		"on probation":         {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, false, role.Fenced},
+		"died on probation":    {other, other, replica.Heartbeat{State: replica.Running, Probation: true}, true, role.Superseded},
+		"running":              {other, other, replica.Heartbeat{State: replica.Running}, false, role.Superseded},
+		"application failed":   {other, other, replica.Heartbeat{State: replica.Stopped, HandedBack: true}, false, role.Returned},
+		"a third host has run": {other, other, replica.Heartbeat{State: replica.Starting}, true, role.Superseded},
 	} {
 		if got := judgePromotion("own", c.newest, c.writer, c.beat, c.silent); got != c.want {
 			t.Errorf("%s: outcome %d", name, got)

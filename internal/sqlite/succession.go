@@ -10,34 +10,36 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const successionPoll = 500 * time.Millisecond
 
-// awaitStandby returns the result of check once that is no longer host.ErrAwaitsStandby. Meanwhile the standby
-// takes over or stores its log, or a person gives its commits up. It returns host.ErrChanged after a new epoch.
-func (n *node) awaitStandby(ctx context.Context, h replica.History, check func(failover.Succession) error) error {
+// awaitStandby repeats check for as long as that waits. Meanwhile the standby takes over or stores its log, or a person gives its commits up.
+func (l *loop) awaitStandby(ctx context.Context, check func(failover.Succession) (waits bool, err error)) error {
+	n, h := l.node, l.history
 	for waited := false; ; waited = true {
-		writer, beat, err := n.Replica.LastWriter(ctx, h.Current)
+		writer, beat, err := n.host.Replica.LastWriter(ctx, h.Current)
 		if err != nil {
 			return err
 		}
-		s, err := n.ReadSuccession(ctx, writer, beat)
+		s, err := n.host.ReadSuccession(ctx, writer, beat)
 		if err != nil {
 			return err
 		}
-		if err = check(s); !errors.Is(err, host.ErrAwaitsStandby) {
-			n.ReportWaiting(nil)
+		if waits, err := check(s); !waits {
+			n.host.ReportWaiting(nil)
 			return err
 		}
+		err = errors.New(n.host.ExplainLoss(s))
 		if !waited {
-			n.Log.Warn("waiting for the standby", "reason", err)
-			n.Joined.Store(true)
+			n.host.Log.Warn("waiting for the standby", "reason", err)
+			n.host.Joined.Store(true)
 			n.reportStarted()
 		}
-		n.ReportWaiting(err)
+		n.host.ReportWaiting(err)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -45,12 +47,12 @@ func (n *node) awaitStandby(ctx context.Context, h replica.History, check func(f
 			n.answerWhileWaiting(ctx, request, s)
 		case <-time.After(successionPoll):
 		}
-		now, err := n.Replica.History(ctx)
+		now, err := n.host.Replica.History(ctx)
 		if err != nil {
 			return err
 		}
 		if now.Current == nil || now.Current.Number != h.Current.Number {
-			return host.ErrChanged
+			return host.ErrOvertaken
 		}
 	}
 }
@@ -58,16 +60,16 @@ func (n *node) awaitStandby(ctx context.Context, h replica.History, check func(f
 // answerWhileWaiting takes a person's consent, and answers once this host leads.
 func (n *node) answerWhileWaiting(ctx context.Context, request standby.Request, s failover.Succession) {
 	if !request.AllowDataLoss {
-		request.Reply <- standby.FailedPromotion(errkind.Refuse("%s", n.ExplainLoss(s)))
+		request.Reply <- standby.FailedPromotion(errkind.Refuse("%s", n.host.ExplainLoss(s)))
 		return
 	}
-	n.ConsentAfter = s.Writer
+	n.host.ConsentAfter = s.Writer
 	go func() {
 		ctx, cancel := context.WithTimeout(ctx, standby.SnapshotWait)
 		defer cancel()
 		var h health.Health
 		err := wait.Until(ctx, 50*time.Millisecond, func() bool {
-			h = n.CurrentHealth()
+			h = n.host.CurrentHealth()
 			return h.Role == replica.RolePrimary
 		})
 		if err != nil {
@@ -76,62 +78,42 @@ func (n *node) answerWhileWaiting(ctx context.Context, request standby.Request, 
 		}
 		request.Reply <- standby.Reply{Promotion: Promotion{
 			Epoch: h.Epoch, Parent: replica.Position{Epoch: s.Writer.Number, TXID: s.Beat.TXID}, OldHost: s.Writer.Host,
-			Through: s.Beat.Through, MaxLoss: time.Since(s.Beat.Through).Seconds(), Fenced: s.Writer.Node == n.Dir.Node, Supervised: n.Exec != "",
+			Through: s.Beat.Through, MaxLoss: time.Since(s.Beat.Through).Seconds(), Fenced: s.Writer.Node == n.host.Dir.Node, Supervised: n.host.Exec != "",
 		}}
 	}()
 }
 
-// requireFileMayLead makes a file a standby's if it lacks commits that the standby has stored, and then returns host.ErrChanged.
-func (n *node) requireFileMayLead(ctx context.Context, h replica.History) error {
-	if h.Current == nil || h.Current.Instance == n.Dir.Owner.Instance || n.Force {
-		return nil
+// requireFileMayLead ends the step if the file lacks commits that the standby has stored.
+func (l *loop) requireFileMayLead(ctx context.Context) role.Outcome {
+	h, current := l.host, l.history.Current
+	if current == nil || current.Instance == h.Dir.Owner.Instance || h.Force {
+		return role.Outcome{}
 	}
-	err := n.awaitStandby(ctx, h, func(s failover.Succession) error { return n.RequireFileMayLead(ctx, h.Current, s) })
-	if !errors.Is(err, host.ErrLacksTail) {
-		return err
+	var right host.FileRight
+	err := l.awaitStandby(ctx, func(s failover.Succession) (waits bool, err error) {
+		right, err = h.JudgeFile(ctx, current, s)
+		return right == host.AwaitsStandby, err
+	})
+	if err == nil && right == host.LacksTail {
+		h.Log.Warn("local file may lack commits that the standby has")
+		return role.Outcome{Event: role.Behind}
 	}
-	n.Log.Warn("local file may lack commits that the standby has")
-	if err := n.BecomeStandby(ctx); err != nil {
-		return err
-	}
-	return host.ErrChanged
+	return role.Fail(err)
 }
 
 // requireRightToRestore is the check of a host that starts as the primary without a file of its own.
-func (n *node) requireRightToRestore(ctx context.Context, h replica.History) error {
-	if h.Current == nil {
+func (l *loop) requireRightToRestore(ctx context.Context) error {
+	h := l.host
+	if l.history.Current == nil {
 		return nil
 	}
-	return n.awaitStandby(ctx, h, func(s failover.Succession) error {
-		switch {
-		case failover.Judge(s, n.Candidate(s.Writer)) != failover.NoRight:
-			return nil
-		case s.Standby.Current:
-			return errkind.With(errors.New(n.ExplainLoss(s)), host.ErrAwaitsStandby)
+	return l.awaitStandby(ctx, func(s failover.Succession) (waits bool, err error) {
+		if failover.Judge(s, h.Candidate(s.Writer)) != failover.NoRight {
+			return false, nil
 		}
-		return errkind.Refuse("other hosts have run this database, and %s on a host that runs `holdfast sqlite follow`", n.ExplainLoss(s))
+		if s.Standby.Current {
+			return true, nil
+		}
+		return false, errkind.Refuse("other hosts have run this database, and %s on a host that runs `holdfast sqlite follow`", h.ExplainLoss(s))
 	})
-}
-
-// resumeSession lets a standby that has restarted keep its primary running while the bucket is down.
-func (n *node) resumeSession(ctx context.Context) bool {
-	if n.Dir.Role != replica.RoleStandby {
-		return false
-	}
-	resumed, err := n.Receiver.Resume(ctx, n.Dial, n.Dir.Node)
-	if err != nil {
-		n.Log.Warn("cannot continue the commit log, so the primary needs the bucket to go on", "error", err)
-	}
-	return resumed
-}
-
-// awaitBucketWhileNeeded keeps `follow` from exiting for want of the bucket while commits wait for it.
-func (n *node) awaitBucketWhileNeeded(ctx context.Context) {
-	for {
-		_, err := n.Replica.History(ctx)
-		n.ReportWaiting(err)
-		if err == nil || !wait.Sleep(ctx, time.Second) || !n.Receiver.State().Named {
-			return
-		}
-	}
 }

@@ -58,14 +58,15 @@ type world struct {
 	beats      map[string]time.Time // when a heartbeat last arrived, by key
 	violations []string
 
-	async, apart, checksAsync, follows bool    // see setup
-	manual, noExec                     bool    // likewise
-	logs                               string  // has the hosts' commit logs
-	numbers                            int     // of commits, also of those that have failed
-	protected                          int     // commits that were acknowledged beside a current standby
-	excused                            bool    // a person has given up what the next primary lacks
-	unleased                           bool    // no guard stops an application
-	archived                           []image // the kept files of disks that were replaced
+	async, apart, checksAsync, follows bool          // see setup
+	fenceAfter                         time.Duration // likewise
+	manual, noExec                     bool          // likewise
+	logs                               string        // has the hosts' commit logs
+	numbers                            int           // of commits, also of those that have failed
+	protected                          int           // commits that were acknowledged beside a current standby
+	excused                            bool          // a person has given up what the next primary lacks
+	unleased                           bool          // no guard stops an application
+	archived                           []image       // the kept files of disks that were replaced
 
 	syncs         bool    // the application syncs after each commit
 	confirmed     *commit // the last one for which that has succeeded
@@ -104,6 +105,7 @@ type simHost struct {
 	full         bool      // its disk
 	misreads     int       // the number of its next uploads in which Litestream leaves the last commit out
 	peers        network   // its route to the other hosts
+	hadStandby   bool      // a commit has waited for one, so no exception for a lone host holds
 	rejoins      bool      // a person has replaced its `replicate` by `follow --rejoin`
 	stoppedUntil time.Time // holdfast does not start before then
 	boots        int
@@ -114,14 +116,15 @@ type simHost struct {
 // setup says how the hosts run.
 type setup struct {
 	directory   bool
-	async       bool // every host runs with --async
-	checksAsync bool // and the oracle expects no loss all the same
-	apart       bool // the hosts cannot reach each other
-	follows     bool // every host but the first runs `follow`
-	manual      bool // the first runs `replicate`, the others `follow --rejoin`, and all have the defaults of those
-	noExec      bool // and none has --exec
-	cron        bool // a job on each host keeps committing
-	brokenSeals bool // and does so despite a seal
+	async       bool          // every host runs with --async
+	checksAsync bool          // and the oracle expects no loss all the same
+	apart       bool          // the hosts cannot reach each other
+	follows     bool          // every host but the first runs `follow`
+	manual      bool          // the first runs `replicate`, the others `follow --rejoin`, and all have the defaults of those
+	fenceAfter  time.Duration // an explicit one
+	noExec      bool          // and none has --exec
+	cron        bool          // a job on each host keeps committing
+	brokenSeals bool          // and does so despite a seal
 	syncs       bool
 	alwaysBases bool // no promotion of an abstract file uploads a snapshot
 }
@@ -132,6 +135,7 @@ func simulate(t *testing.T, seed uint64, hosts int, s setup) *world {
 	w.cron, w.brokenSeals, w.alwaysBases, w.crashes = s.cron, s.brokenSeals, s.alwaysBases, make(chan crashPoint)
 	w.syncs, w.async, w.apart, w.checksAsync, w.follows, w.logs = s.syncs, s.async, s.apart, s.checksAsync, s.follows, testenv.Memory(t)
 	w.manual, w.noExec, w.unleased = s.manual, s.noExec, s.manual
+	w.fenceAfter = s.fenceAfter
 	if s.directory {
 		w.scratch, w.databases = testenv.Memory(t), []string{"app.db", "queue.db"}
 	}

@@ -90,10 +90,10 @@ func newSQLiteWatchdogCmd() *cobra.Command {
 func newSQLiteLitestreamCmd(env command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use:    litestream.Command,
-		Short:  "Upload and compact one database for its primary",
+		Short:  "Upload and compact the databases of a primary",
 		Hidden: true,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return litestream.Serve(cmd.Context(), env.Stdin, env.Stderr)
+			return litestream.Serve(cmd.Context(), env.Stdin, env.Stdout, env.Stderr)
 		},
 	}
 }

@@ -127,6 +127,11 @@ func (s *Notifications) FoundStrayWrite(kept string) {
 	})
 }
 
+// FoundSuccessor tells that this lone host ran on while another one had replaced it.
+func (s *Notifications) FoundSuccessor(e *replica.Epoch) {
+	s.update(func() { s.notifier.Tell(overlap(s.Dir.Owner.Host, e), true) })
+}
+
 // AdoptedReplacement tells that an epoch begins with a database that the application has put in place.
 func (s *Notifications) AdoptedReplacement(epoch uint64) {
 	s.update(func() { s.notifier.Tell(replacement(s.Dir.Owner.Host, epoch), true) })

@@ -8,6 +8,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
 const plannedDeploy = "deploy"
@@ -130,6 +131,15 @@ func replacement(host string, epoch uint64) notify.Fault {
 	f := notify.NewFault(alarm.SQLitePrimaryChanged, host, "", fmt.Sprintf("the application on %s has replaced its database, as its own restore does, and epoch %d begins with the new one", host, epoch))
 	f.Key, f.Event, f.Severity = fmt.Sprint(f.Kind, "/", epoch), true, alarm.Warning
 	f.Meaning, f.Action = "The earlier commits are no longer in the application's database.", "If nobody planned this, `holdfast sqlite restore --to-time` brings the old state back."
+	return f
+}
+
+func overlap(host string, successor *replica.Epoch) notify.Fault {
+	f := notify.NewFault(alarm.SQLitePrimaryChanged, host, "", fmt.Sprintf(
+		"the application on %s ran on without the bucket, where %s has continued the database in epoch %d", host, successor.Host, successor.Number))
+	f.Key, f.Event, f.Severity = fmt.Sprint(f.Kind, "/overlap/", successor.Number), true, alarm.Critical
+	f.Meaning = fmt.Sprintf("It is stopped now. Its commits of that time are only on %s, in the database file or in its copy DB.old-TIME.", host)
+	f.Action = "Copy the rows that you need from that file to the new primary."
 	return f
 }
 

@@ -42,8 +42,12 @@ func (w *closeWatch) cover(databases []*dbfile.DB) {
 	w.covered = time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	wanted := make(map[*dbfile.DB]bool, len(databases))
+	for _, db := range databases {
+		wanted[db] = true
+	}
 	maps.DeleteFunc(w.watches, func(db *dbfile.DB, watch int32) (gone bool) {
-		if gone = !slices.Contains(databases, db); gone {
+		if gone = !wanted[db]; gone {
 			_, _ = unix.InotifyRmWatch(w.fd, uint32(watch)) // the file may have been deleted
 			delete(w.closed, watch)
 		}

@@ -1,4 +1,4 @@
-// Package capture turns the commits to a primary's files into the records of a stream.
+// Package capture turns the commits to a primary's files into the records of a commit log.
 package capture
 
 import (
@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
@@ -34,6 +35,10 @@ type Config struct {
 	// Members returns the names of the databases that the primary has open, and Member the connection to one or nil.
 	Members func() []string
 	Member  func(name string) *dbfile.DB
+	// Active returns the names of those that may have a commit since the last call.
+	Active func() []string
+	// Adopt makes a file a member whatever its name. It must not wait, and is needed only with a Tree.
+	Adopt func(name string)
 	// Bypassed is called for each commit of a program that has not waited at the gate. It must not wait.
 	Bypassed func(bypass.Commit)
 	// Unreplicable says why a database in the directory cannot become a member, or is nil.
@@ -50,11 +55,13 @@ type Config struct {
 // Files implements shipping.Source for one run of a primary.
 type Files struct {
 	Config
-	gated atomic.Uint64
+	gated   atomic.Uint64
+	polling routine.Lock // no call of Poll returns while another one has a file left
 
 	mu       sync.Mutex
 	byName   map[string]*file
 	byWAL    map[gate.FileID]*file
+	watched  map[*file]bool
 	retired  []*dbfile.Tail
 	begun    *shipping.Session // every member has a tail in it
 	reviewed time.Time
@@ -67,10 +74,10 @@ type Files struct {
 
 // New opens nothing yet.
 func New(c Config) *Files {
-	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}, uncovered: map[string]uncovered{}}
+	return &Files{Config: c, byName: map[string]*file{}, byWAL: map[gate.FileID]*file{}, watched: map[*file]bool{}, polling: routine.NewLock(), uncovered: map[string]uncovered{}}
 }
 
-// Close must follow that of the stream, and the end of this process's connections to the files. c may be nil.
+// Close must follow that of the sender, and the end of this process's connections to the files. c may be nil.
 func (c *Files) Close() {
 	if c == nil {
 		return
@@ -114,12 +121,19 @@ func (c *Files) hasBegun(s *shipping.Session) (begun bool) {
 }
 
 // nameOf returns the name of the database at path, if the primary replicates that or is about to.
-func (c *Files) nameOf(path string) (name string, ours bool) {
+// A commit in WAL mode makes a database of nearly any file.
+func (c *Files) nameOf(path string, isWAL bool) (name string, ours bool) {
 	if !c.Directory {
 		return "", path == c.Root
 	}
 	name, inside := strings.CutPrefix(path, strings.TrimSuffix(c.Root, "/")+"/")
-	return name, inside && layout.MayBeMember(name)
+	switch {
+	case !inside:
+		return name, false
+	case layout.NamesDatabase(name), c.Member(name) != nil:
+		return name, true
+	}
+	return name, isWAL && layout.MayBeMember(name) && c.Tree != nil && !c.Tree.Excludes(name)
 }
 
 // Gated returns the number of commits of this process's application that have passed the gate.
@@ -132,9 +146,11 @@ func (c *Files) Begin(s *shipping.Session) error {
 		return err
 	}
 	for _, name := range c.Members() {
-		if err := c.named(name).begin(s); err != nil {
+		f := c.named(name)
+		if err := f.begin(s); err != nil {
 			return err
 		}
+		c.watch(f)
 	}
 	c.update(func() { c.begun = s })
 	return nil
@@ -168,11 +184,12 @@ func (c *Files) feedOf(s *shipping.Session) (feed *filetree.Feed) {
 	return feed
 }
 
-// Poll implements shipping.Source.
-func (c *Files) Poll(s *shipping.Session) {
+// Poll implements shipping.Source. It leaves out the members that sleep, and have been read to their ends.
+func (c *Files) Poll(s *shipping.Session) (isBusy bool) {
 	var review bool
 	c.update(func() {
-		if review = c.Directory && c.begun == s && time.Since(c.reviewed) > reviewPeriod; review {
+		review = c.Directory && c.begun == s && time.Since(c.reviewed) > reviewPeriod
+		if review {
 			c.reviewed = time.Now()
 		}
 	})
@@ -181,14 +198,24 @@ func (c *Files) Poll(s *shipping.Session) {
 			s.Unprotect(gap)
 		}
 		c.reviewCoverage()
-		for _, name := range c.Members() {
-			c.named(name)
+	}
+	c.polling.Lock()
+	defer c.polling.Unlock()
+	for _, name := range c.Active() {
+		c.watch(c.named(name))
+	}
+	var watched map[*file]bool
+	c.update(func() { watched, c.watched = c.watched, map[*file]bool{} })
+	for f := range watched {
+		if !f.poll(s, review) {
+			c.watch(f)
 		}
 	}
-	for _, f := range c.list() {
-		f.poll(s, review)
-	}
+	return len(watched) > 0
 }
+
+// watch has Poll read a file until that is settled.
+func (c *Files) watch(f *file) { c.update(func() { c.watched[f] = true }) }
 
 // Settled implements shipping.Source.
 func (c *Files) Settled(s *shipping.Session) (sequence uint64, ok bool) {
@@ -215,66 +242,75 @@ func (c *Files) Flush() error {
 	return errors.Join(failures...)
 }
 
-// Admit implements shipping.Source.
-func (c *Files) Admit(s *shipping.Session, w gate.Write) bool {
-	switch {
-	case w.Move != nil:
-		return s == nil || c.admitOpen(s, w.Move.To)
-	case w.Problem != "":
-		return s == nil || unprotect(s, errors.New(w.Problem))
-	}
+// Record implements shipping.Source.
+func (c *Files) Record(s *shipping.Session, w gate.Write) shipping.Ticket {
 	var f *file
 	c.update(func() { f = c.byWAL[w.File] })
-	if f != nil {
-		return s == nil || f.admit(s, w)
+	switch {
+	case w.Move == nil && w.Problem == "" && f == nil:
+		return c.recordUnknown(s, w)
+	case s == nil:
+		return shipping.Ticket{}
+	case w.Move != nil:
+		return c.announce(s, w.Move.To)
+	case w.Problem != "":
+		return unprotect(s, errors.New(w.Problem))
 	}
+	return f.record(s, w)
+}
+
+// recordUnknown handles a write to another file than a WAL that has a tail.
+func (c *Files) recordUnknown(s *shipping.Session, w gate.Write) shipping.Ticket {
 	database, isWAL := strings.CutSuffix(w.Path, "-wal")
-	name, ours := c.nameOf(database)
+	name, ours := c.nameOf(database, isWAL)
 	if ours && isWAL && c.Tree != nil && c.Member(name) == nil {
-		c.Tree.Appeared(name + "-wal") // an excluded directory has no watch
+		c.Adopt(name)
 	}
 	switch {
 	case !ours, isEncryptedCommit(w):
-		return c.admitUncovered(s, w, database)
+		return c.recordUncovered(w, database)
 	case s != nil && isWAL:
-		return c.named(name).admit(s, w)
+		return c.named(name).record(s, w)
 	case s != nil && w.Offset == 0:
-		return c.admitFirstPage(s, w, name)
+		return c.recordFirstPage(s, w, name)
 	}
-	return true
+	return shipping.Ticket{}
 }
 
-// admitOpen lets the application write a file only once the standby knows of it. If the contents do not follow, the next primary can then say so.
-func (c *Files) admitOpen(s *shipping.Session, path string) bool {
+// announce lets the application write a file only once the standby knows of it. If the contents do not follow, the next primary can then say so.
+func (c *Files) announce(s *shipping.Session, path string) shipping.Ticket {
 	name, isReplicated := c.Tree.NameOf(path)
 	if !isReplicated || c.feedOf(s) == nil {
-		return true
+		return shipping.Ticket{}
 	}
-	c.Tree.CatchUp() // a new directory must be watched before the file appears in it
-	sequence, err := s.Append(commitlog.Announcement(name))
-	return err != nil || s.Await(sequence)
+	c.Tree.CatchUp()                                      // a new directory must be watched before the file appears in it
+	sequence, _ := s.Append(commitlog.Announcement(name)) // the session may have ended
+	return shipping.Ticket{Sequence: sequence}
 }
 
-// unprotect lets a write continue only once the bucket no longer calls the standby current.
-func unprotect(s *shipping.Session, gap error) bool {
+// uncoveredCommit lets a write continue only once the bucket no longer calls the standby current.
+var uncoveredCommit = shipping.Ticket{Sequence: failover.Uncovered}
+
+func unprotect(s *shipping.Session, gap error) shipping.Ticket {
 	s.Unprotect(gap)
-	return s.Await(failover.Uncovered)
+	return uncoveredCommit
 }
 
-// admitFirstPage catches a commit that has no frames. The next session begins when the bucket has that file, which is then in WAL mode.
-func (c *Files) admitFirstPage(s *shipping.Session, w gate.Write, name string) bool {
+// recordFirstPage catches a commit that has no frames. The next session begins when the bucket has that file, which is then in WAL mode.
+func (c *Files) recordFirstPage(s *shipping.Session, w gate.Write, name string) shipping.Ticket {
 	if db := c.Member(name); db != nil && !isLost(db) { // a checkpoint
-		return true
+		return shipping.Ticket{}
 	}
 	inWALMode, pages, isDatabase := dbfile.FirstPage(w.Data)
-	var streamed bool
-	c.update(func() { streamed = c.byName[name] != nil })
-	if !isDatabase || inWALMode && (pages <= 1 || streamed) || c.Tree != nil && c.IsBackupWrite(name, w.Data) {
-		return true
+	var isShipped bool
+	c.update(func() { isShipped = c.byName[name] != nil })
+	switch {
+	case !isDatabase, inWALMode && (pages <= 1 || isShipped), c.Tree != nil && c.IsBackupWrite(name, w.Data):
+		return shipping.Ticket{}
 	}
 	c.awaitMember(s, name)
 	s.Break(fmt.Errorf("the new database %s is not in WAL mode yet", name))
-	return s.Await(failover.Uncovered)
+	return uncoveredCommit
 }
 
 func isLost(db *dbfile.DB) bool {

@@ -105,12 +105,14 @@ func newPair(t *testing.T, pageSize int, directory bool) *pair {
 		config.Root, config.Directory, name = filepath.Dir(p.path), true, "app.db"
 	}
 	config.Members = func() []string { return []string{name} }
+	config.Active, config.Adopt = config.Members, func(string) {}
 	config.Member = func(n string) *dbfile.DB { return map[string]*dbfile.DB{name: db}[n] }
 	files := New(config)
 	p.files = files
 	p.sender = shipping.NewSender(shipping.Config{
 		Replica: r, Clock: guard.Clock, Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Instance: "a", Lease: noLease{}, Changed: func() {},
 		RequireNoClaim: func(context.Context) error { return nil },
+		Accept:         func(context.Context) error { return nil },
 		Secure:         func(context.Context) (replica.Position, error) { return p.upload(bucketTail) },
 	})
 	p.sender.Start(files)
@@ -159,7 +161,8 @@ func startGate(jobs <-chan func(), admit gate.Admit) error {
 // admit makes a commit fail on demand, by replacing the descriptors of the WAL with one that only reads.
 func (p *pair) admit(w gate.Write) bool {
 	before := p.files.Gated()
-	ok := p.sender.Admit(w)
+	session, ok := p.sender.AwaitLease()
+	ok = ok && session.Redeem(p.files.Record(session, w))
 	if p.files.Gated() == before || !p.failing.Swap(false) {
 		return ok
 	}

@@ -1,6 +1,7 @@
 package capture
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -17,40 +18,45 @@ import (
 // plainRest is how long after its last commit a closed database with a rollback journal counts as a plain file again.
 const plainRest = 3 * time.Second
 
+// adoptAfter is how long such a file may stay uncovered before it counts as a database, and no longer as an export.
+const adoptAfter = time.Minute
+
 // uncovered is a database that gets commits, and cannot be a member.
 type uncovered struct {
-	name       string
-	cause      error
-	endsClosed bool // it has a rollback journal, and is copied as a plain file
-	committed  time.Time
+	name             string
+	cause            error
+	endsClosed       bool // it has a rollback journal, and is copied as a plain file
+	mayAdopt         bool // it can become a member
+	since, committed time.Time
 }
 
-// admitUncovered handles a write to a file that cannot be a member. If that commits to a database in the directory, it returns
-// only once no standby is current: a copy as a plain file lacks the commits in a WAL, and those since the last close. s may be nil.
-func (c *Files) admitUncovered(s *shipping.Session, w gate.Write, database string) bool {
+// recordUncovered handles a write to a file that is no member. If that commits to a database in the directory, it must wait
+// until no standby is current: a copy as a plain file lacks the commits in a WAL, and those since the last close.
+func (c *Files) recordUncovered(w gate.Write, database string) shipping.Ticket {
 	name, isIncluded := c.Tree.NameOf(database)
+	if !isIncluded {
+		return shipping.Ticket{}
+	}
 	u := uncovered{name: name, cause: layout.ExplainName(name)}
 	switch {
-	case !isIncluded:
-		return true
 	case w.Path != database:
 	case isEncryptedCommit(w):
 		u.cause, u.endsClosed = errors.New("it is encrypted: move it out of the directory, or leave it out with --exclude"), true
-	case c.commitsInPlace(w, name):
-		u.endsClosed = !layout.NamesDatabase(name)
+	case c.commitsInPlace(w):
+		u.endsClosed, u.mayAdopt = true, layout.MayBeMember(name)
 	default:
-		return true
+		return shipping.Ticket{}
 	}
-	record := func() {
+	note := func() {
 		c.covering.Lock()
 		u.committed = time.Now()
+		u.since = cmp.Or(c.uncovered[w.Path].since, u.committed)
 		c.uncovered[w.Path] = u
 		c.covering.Unlock()
 		c.reviewCoverage()
 	}
-	record()
-	defer record() // the wait may outlast plainRest
-	return s == nil || s.Await(failover.Uncovered)
+	note()
+	return shipping.Ticket{Sequence: failover.Uncovered, Done: note} // the wait may outlast plainRest
 }
 
 // isEncryptedCommit reports whether a write is an unreadable first page, of a file that has a rollback journal.
@@ -60,13 +66,11 @@ func isEncryptedCommit(w gate.Write) bool {
 }
 
 // commitsInPlace reports whether a write is the first page of a commit with a rollback journal, and not that of a backup or an upload.
-func (c *Files) commitsInPlace(w gate.Write, name string) bool {
+func (c *Files) commitsInPlace(w gate.Write) bool {
 	inWALMode, _, isFirstPage := dbfile.FirstPage(w.Data)
 	switch {
 	case !isFirstPage:
 		return false
-	case layout.NamesDatabase(name):
-		return true
 	case inWALMode: // it may be a member's file under another name, which must not be opened
 		return false
 	}
@@ -82,10 +86,10 @@ func (c *Files) commitsInPlace(w gate.Write, name string) bool {
 	return layout.Exists(w.Path+"-journal") && !dbfile.BeginsBackup(w.Data, databases)
 }
 
-// isCured reports whether the file at path is gone, or is whole as a plain file.
+// isCured reports whether the file at path is gone, is a member, or is whole as a plain file.
 func (c *Files) isCured(path string, u uncovered) bool {
 	mayBePlain := u.endsClosed && time.Since(u.committed) > plainRest
-	return !layout.Exists(path) || mayBePlain && !c.Tree.IsBeingWritten(u.name)
+	return !layout.Exists(path) || c.Member(u.name) != nil || mayBePlain && !c.Tree.IsBeingWritten(u.name)
 }
 
 // reviewCoverage reports whether every database of the directory is covered.
@@ -96,6 +100,11 @@ func (c *Files) reviewCoverage() {
 	c.covering.Lock()
 	defer c.covering.Unlock()
 	maps.DeleteFunc(c.uncovered, c.isCured)
+	for _, u := range c.uncovered {
+		if u.mayAdopt && time.Since(u.since) > adoptAfter {
+			c.Adopt(u.name)
+		}
+	}
 	if len(c.uncovered) == 0 {
 		c.Cover(c.Unreplicable())
 		return

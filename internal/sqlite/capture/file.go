@@ -10,13 +10,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
-// maxWhole is the size of the largest new database that the stream carries. A larger one reaches the standby through the bucket.
+// maxWhole is the size of the largest new database that is shipped. A larger one reaches the standby through the bucket.
 const maxWhole = 32 << 20
 
 // file is one database. It is the dbfile.Sink of its own tail.
@@ -30,9 +29,9 @@ type file struct {
 	wal        gate.FileID
 	session    *shipping.Session // that the tail's position belongs to
 	failed     bool              // that session lacks a commit
-	record     commitlog.Record
+	pending    commitlog.Record
 	last       uint64        // the sequence number of the last finished change
-	origin     dbfile.Origin // of the change in record
+	origin     dbfile.Origin // of the change in pending
 	onlyCounts bool          // that change is one page, which may be that of Litestream's counter
 	foreign    bool          // it has bypassed the gate, and has a page that is not holdfast's or Litestream's
 	schema     uint32        // the schema cookie in the last first page, or 0
@@ -115,32 +114,37 @@ func (f *file) settle(s *shipping.Session, err error) {
 }
 
 // poll skips a file that the gate is reading. With review, it also looks whether the file has come or gone.
-func (f *file) poll(s *shipping.Session, review bool) {
+// It reports whether nothing is left to do for it until its next commit.
+func (f *file) poll(s *shipping.Session, review bool) (isSettled bool) {
 	select {
 	case f.turn <- struct{}{}:
 		defer f.unlock()
 	default:
-		return
+		return false
 	}
 	if s.HasEnded() {
-		return
+		return false
 	}
+	db := f.files.Member(f.name)
 	if f.session == s && !f.failed {
 		began := time.Now()
 		f.settle(s, f.tail.Poll(f))
 		f.read = began
 	}
-	if !review || f.session == s && (f.failed || f.tail.InPlace()) {
-		return
+	if f.session == s && (f.failed || f.tail.InPlace()) {
+		return db != nil && f.tail.Settled()
 	}
-	switch isMember := f.files.Member(f.name) != nil; {
-	case isMember:
+	switch {
+	case !review:
+	case db != nil:
 		if err := f.sendWhole(s); !errors.Is(err, fs.ErrNotExist) { // otherwise it is just being deleted
 			f.settle(s, err)
 		}
 	case !layout.Exists(f.path):
 		f.forget(s)
+		return true
 	}
+	return false
 }
 
 // forget drops a database that was deleted or renamed.
@@ -159,29 +163,28 @@ func (f *file) forget(s *shipping.Session) {
 	})
 }
 
-// admit handles a write to the WAL.
-func (f *file) admit(s *shipping.Session, w gate.Write) bool {
+// record handles a write to the WAL.
+func (f *file) record(s *shipping.Session, w gate.Write) (ticket shipping.Ticket) {
 	if db := f.files.Member(f.name); db != nil {
 		db.SetHeld(true)
-		defer db.SetHeld(false)
+		defer func() { ticket.Done = func() { db.SetHeld(false) } }()
 	}
-	for {
-		sequence, err := f.offer(s, w)
-		switch {
-		case errors.Is(err, dbfile.ErrReplaced):
-			f.files.awaitMember(s, f.name)
-			continue
-		case err != nil:
-			return s.Await(failover.Uncovered)
-		}
-		if sequence == 0 {
-			return true
-		}
-		if gap := f.files.Tree.Gap(); gap != nil {
-			return unprotect(s, gap)
-		}
-		return s.Await(sequence)
+	defer f.files.watch(f) // a commit that fails at its first write wakes nobody
+	sequence, err := f.offer(s, w)
+	for errors.Is(err, dbfile.ErrReplaced) {
+		f.files.awaitMember(s, f.name)
+		sequence, err = f.offer(s, w)
 	}
+	if err != nil {
+		return uncoveredCommit
+	}
+	if sequence == 0 {
+		return shipping.Ticket{}
+	}
+	if gap := f.files.Tree.Gap(); gap != nil {
+		return unprotect(s, gap)
+	}
+	return shipping.Ticket{Sequence: sequence}
 }
 
 // offer returns the last record of the commit that w ends, or 0 if w need not wait.
@@ -220,17 +223,17 @@ func (f *file) offer(s *shipping.Session, w gate.Write) (sequence uint64, err er
 // Begin implements dbfile.Sink.
 func (f *file) Begin(c dbfile.Change, origin dbfile.Origin) {
 	f.progress.Store(&progress{session: f.session, starting: !f.tail.Started(), unsettled: f.session.Sent() + 1})
-	f.record = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Change: c}, File: f.name, Data: f.record.Data[:0]}
+	f.pending = commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Change: c}, File: f.name, Data: f.pending.Data[:0]}
 	f.origin, f.foreign = origin, false
 }
 
 // Frame implements dbfile.Sink.
 func (f *file) Frame(frame dbfile.Frame) error {
-	if len(f.record.Data) >= commitlog.MaxPages {
-		if _, err := f.session.Append(&f.record); err != nil {
+	if len(f.pending.Data) >= commitlog.MaxPages {
+		if _, err := f.session.Append(&f.pending); err != nil {
 			return err
 		}
-		f.record.First, f.record.Data = false, f.record.Data[:0]
+		f.pending.First, f.pending.Data = false, f.pending.Data[:0]
 	}
 	if f.origin == dbfile.Bypassed && !f.foreign {
 		db := f.files.Member(f.name)
@@ -239,8 +242,8 @@ func (f *file) Frame(frame dbfile.Frame) error {
 	if frame.Number == 1 {
 		f.schema = dbfile.SchemaCookie(frame.Page)
 	}
-	f.onlyCounts = len(f.record.Data) == 0 && f.record.First && dbfile.MayBeCounter(frame.Page)
-	f.record.AddFrame(frame)
+	f.onlyCounts = len(f.pending.Data) == 0 && f.pending.First && dbfile.MayBeCounter(frame.Page)
+	f.pending.AddFrame(frame)
 	return nil
 }
 
@@ -259,8 +262,8 @@ func (f *file) Finish(c dbfile.Change) (err error) {
 		f.session.CountUngated()
 		f.files.Bypassed(bypass.Commit{DB: db, From: c.From, After: f.read})
 	}
-	f.record.Last, f.record.Change = true, c
-	f.last, err = f.session.Append(&f.record)
+	f.pending.Last, f.pending.Change = true, c
+	f.last, err = f.session.Append(&f.pending)
 	return err
 }
 

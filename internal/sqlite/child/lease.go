@@ -26,6 +26,7 @@ type Lease struct {
 	pause    Pause
 	resumes  int
 	app      *Process
+	expiry   *time.Timer // runs Check when the next end is due
 }
 
 // Pause is the last time for which the lease had expired. The zero Pause means none.
@@ -40,6 +41,8 @@ func (p Pause) Lasts() bool { return p.Began > 0 && p.Ended == 0 }
 func NewLease(clock failover.Clock, maxPause time.Duration) *Lease {
 	l := &Lease{clock: clock, maxPause: maxPause, Changed: routine.NewSignal()}
 	l.Context, l.End = context.WithCancel(context.Background())
+	l.expiry = time.AfterFunc(routine.Forever, l.Check)
+	context.AfterFunc(l, func() { l.expiry.Stop() })
 	return l
 }
 
@@ -87,6 +90,12 @@ func (l *Lease) change(edit func(now failover.Instant)) {
 		l.app.guarded.Permit(l.terms())
 	}
 	l.enforce()
+	if due := l.until; due > 0 {
+		if l.pause.Lasts() {
+			due += l.maxPause
+		}
+		l.expiry.Reset(max(due-l.clock(), time.Millisecond))
+	}
 }
 
 // enforce pauses under l.mu, so that its signals never follow the order to resume.

@@ -3,7 +3,7 @@ package child
 
 import (
 	"context"
-	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"runtime"
@@ -12,16 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/prometheus/procfs"
-
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
-
-// guardScript reads a process group ID and kills the group when its input closes.
-// The parent-death signal alone would miss the children of a shell.
-const guardScript = `trap '' HUP INT TERM; read group || exit; read released || kill -s KILL -- "-$group"`
 
 // Process is a child in a process group of its own that cannot outlive us.
 type Process struct {
@@ -43,8 +37,7 @@ type Guarded interface {
 	Permit(guard.Terms)
 }
 
-// NewProcess stands for a process that this package has not started, as in the simulator. Stop calls kill.
-// app is nil for Litestream.
+// NewProcess stands for an application that this package has not started, as in the simulator. Stop calls kill.
 func NewProcess(pid int, kill func(), app Guarded) *Process {
 	p := &Process{PID: pid, exited: make(chan struct{}), guarded: app}
 	p.end = func(context.Context, time.Duration) {
@@ -65,18 +58,11 @@ func ForApplication(app *guard.Application) *Process {
 	return p
 }
 
-// StartHelper starts a helper such as Litestream. The shell that guards it inherits lock.
-func StartHelper(cmd *exec.Cmd, lock *os.File) (*Process, error) {
-	shell := exec.CommandContext(context.Background(), "/bin/sh", "-c", guardScript, "holdfast-guard")
-	shell.SysProcAttr, shell.ExtraFiles = &syscall.SysProcAttr{Setpgid: true}, []*os.File{lock}
-	pipe, err := shell.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
-	if err := shell.Start(); err != nil {
-		return nil, err
-	}
+// StartHelper starts a helper that has no children, such as Litestream. It holds lock until it has ended, and ends with this process.
+// Stop closes its standard input, which it must take as the request to end.
+func StartHelper(cmd *exec.Cmd, input io.Closer, lock *os.File) (*Process, error) {
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}, time.Second
+	cmd.ExtraFiles = []*os.File{lock}
 	p, started := &Process{exited: make(chan struct{})}, make(chan error)
 	go func() {
 		runtime.LockOSThread() // the parent-death signal follows the end of the thread, and package gate ends threads
@@ -89,22 +75,21 @@ func StartHelper(cmd *exec.Cmd, lock *os.File) (*Process, error) {
 		}
 	}()
 	if err := <-started; err != nil {
-		_ = pipe.Close()
-		_ = shell.Wait()
 		return nil, err
 	}
-	fmt.Fprintln(pipe, cmd.Process.Pid)
-	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
-		priority.Lower(cmd.Process.Pid, levels.Initial)
-	}
 	p.PID = cmd.Process.Pid
+	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
+		priority.Lower(p.PID, levels.Initial)
+	}
 	p.end = func(ctx context.Context, grace time.Duration) {
-		if grace <= 0 || !p.signalAndWait(ctx, syscall.SIGTERM, grace) {
-			p.signalAndWait(context.Background(), syscall.SIGKILL, 5*time.Second)
-			<-p.exited
+		_ = input.Close()
+		select {
+		case <-p.exited:
+		case <-ctx.Done():
+		case <-time.After(grace):
 		}
-		fmt.Fprintln(pipe)
-		_ = shell.Wait()
+		_ = cmd.Process.Kill() // it may have ended
+		<-p.exited
 	}
 	return p, nil
 }
@@ -122,7 +107,7 @@ func (p *Process) Exited() bool {
 	return wait.Received(p.Done())
 }
 
-// Stop sends SIGTERM to the group, and SIGKILL after grace or when ctx ends.
+// Stop asks the process to end, and kills it after grace or when ctx ends.
 func (p *Process) Stop(ctx context.Context, grace time.Duration) {
 	if p == nil {
 		return
@@ -137,34 +122,3 @@ func (p *Process) Stop(ctx context.Context, grace time.Duration) {
 func (p *Process) WasStopped() bool { return p.asked.Load() }
 
 func (p *Process) Kill() { p.Stop(context.Background(), 0) }
-
-// signalAndWait reports whether the whole group ended in time.
-func (p *Process) signalAndWait(ctx context.Context, signal syscall.Signal, limit time.Duration) bool {
-	_ = syscall.Kill(-p.PID, signal)
-	for deadline := time.Now().Add(limit); time.Now().Before(deadline) && wait.Sleep(ctx, 5*time.Millisecond); {
-		select {
-		case <-p.exited:
-			if !groupRunning(p.PID) {
-				return true
-			}
-		default:
-		}
-	}
-	return false
-}
-
-// groupRunning ignores zombies, which a container's first process may never reap.
-func groupRunning(group int) bool {
-	if syscall.Kill(-group, 0) == syscall.ESRCH { //nolint:errorlint // a bare errno
-		return false
-	}
-	all, err := procfs.AllProcs()
-	for _, p := range all {
-		if id, _ := syscall.Getpgid(p.PID); id == group {
-			if stat, err := p.Stat(); err == nil && (stat.State != "Z" || stat.NumThreads > 1) {
-				return true
-			}
-		}
-	}
-	return err != nil
-}

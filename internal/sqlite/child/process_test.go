@@ -8,19 +8,17 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 )
 
-// The shell dies at once on SIGTERM; its child must still get its grace, and no more.
-func TestStopWaitsForTheWholeGroup(t *testing.T) {
-	for handler, grace := range map[string]time.Duration{"sleep 0.1; touch done; exit": time.Minute, "": 50 * time.Millisecond} {
-		cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", `(trap "$0" TERM; touch ready; for i in $(seq 600); do sleep 0.1; done) & wait`, handler)
+func TestHelperGetsItsGraceAndNoMore(t *testing.T) {
+	for atEnd, grace := range map[string]time.Duration{"sleep 0.1; touch done": time.Minute, "exec sleep 60": 50 * time.Millisecond} {
+		cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", "cat; "+atEnd)
 		cmd.Dir = t.TempDir()
-		p, err := StartHelper(cmd, nil)
+		input, err := cmd.StdinPipe()
 		check(t, err)
-		for !layout.Exists(cmd.Dir+"/ready") && groupRunning(p.PID) {
-			time.Sleep(5 * time.Millisecond)
-		}
+		p, err := StartHelper(cmd, input, nil)
+		check(t, err)
 		p.Stop(t.Context(), grace)
-		if groupRunning(p.PID) || layout.Exists(cmd.Dir+"/done") != (handler != "") {
-			t.Errorf("handler %q: the group was not stopped in order", handler)
+		if ends := grace == time.Minute; !p.Exited() || !p.WasStopped() || (p.Err == nil) != ends || layout.Exists(cmd.Dir+"/done") != ends {
+			t.Errorf("%q: the helper was not stopped in order: %v", atEnd, p.Err)
 		}
 	}
 }

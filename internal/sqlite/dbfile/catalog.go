@@ -7,7 +7,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 )
 
 // Entry says how far one database of a directory is in the bucket.
@@ -25,24 +27,37 @@ const createCatalog = `CREATE TABLE IF NOT EXISTS files (name TEXT PRIMARY KEY, 
 		wal_salt INTEGER NOT NULL, wal_frames INTEGER NOT NULL, revision INTEGER NOT NULL, checkpoint INTEGER NOT NULL) WITHOUT ROWID;
 	CREATE TABLE IF NOT EXISTS streams (id INTEGER PRIMARY KEY, last INTEGER NOT NULL);`
 
-// NextStream durably takes a stream number from a catalog.
-func (d *DB) NextStream() (stream uint64, err error) {
-	err = d.write(func() error {
-		if err := d.exec("BEGIN IMMEDIATE; " + createCatalog + "INSERT INTO streams VALUES (1, 1) ON CONFLICT DO UPDATE SET last = last + 1; COMMIT"); err != nil {
-			return err
-		}
-		return d.conn.QueryRowContext(context.Background(), "SELECT last FROM streams").Scan(&stream)
-	})
-	return stream, err
+// FindEntry returns the entry with a name among sorted ones, or the zero Entry.
+func FindEntry(entries []Entry, name string) Entry {
+	if i, found := slices.BinarySearchFunc(entries, name, func(e Entry, name string) int { return strings.Compare(e.Name, name) }); found {
+		return entries[i]
+	}
+	return Entry{}
 }
 
-// SaveCatalog replaces the entries of a catalog and updates its journal, in one transaction.
-func (d *DB) SaveCatalog(entries []Entry, journal JournalUpdate) error {
+// ReserveStreams durably takes count stream numbers from a catalog, and returns the last one.
+func (d *DB) ReserveStreams(count int) (last uint64, err error) {
+	err = d.write(func() error {
+		if err := d.exec("BEGIN IMMEDIATE; "+createCatalog+"INSERT INTO streams VALUES (1, ?1) ON CONFLICT DO UPDATE SET last = last + ?1; COMMIT", count); err != nil {
+			return err
+		}
+		return d.conn.QueryRowContext(context.Background(), "SELECT last FROM streams").Scan(&last)
+	})
+	return last, err
+}
+
+// SaveCatalog replaces the entries of a catalog, which has those before, and updates its journal, in one transaction. Both lists are sorted.
+func (d *DB) SaveCatalog(before, entries []Entry, journal JournalUpdate) error {
 	return d.write(func() error {
-		err := d.exec("BEGIN IMMEDIATE; " + createCatalog + "DELETE FROM files")
+		err := d.exec("BEGIN IMMEDIATE; " + createCatalog)
+		for _, e := range before {
+			if err == nil && FindEntry(entries, e.Name).Name == "" {
+				err = d.exec("DELETE FROM files WHERE name = ?", e.Name)
+			}
+		}
 		for _, e := range entries {
-			if err == nil {
-				err = d.exec("INSERT INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+			if err == nil && FindEntry(before, e.Name) != e {
+				err = d.exec("REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
 					e.Name, int64(e.Epoch), int64(e.Stream), int64(e.TXID), int64(e.WAL.Salt), e.WAL.Frames, e.Revision, e.Checkpoint)
 			}
 		}
@@ -103,7 +118,7 @@ func scanEntries(rows *sql.Rows, err error) (entries []Entry, _ error) {
 
 // ValidName reports whether name stays inside its directory, and outside the hidden part that holds our state.
 func ValidName(name string) bool {
-	return filepath.IsLocal(name) && filepath.Clean(name) == name && !strings.Contains("/"+name, "/.")
+	return filepath.IsLocal(name) && filepath.Clean(name) == name && name != "." && !slices.Contains(strings.Split(name, "/"), ".holdfast")
 }
 
 // ErrIncomplete means that a file is shorter than its header says, as during a copy.
@@ -135,6 +150,14 @@ func Sniff(path string) (bool, error) {
 
 // Is reports whether info describes the connection's file, whatever its name is now.
 func (d *DB) Is(info os.FileInfo) bool { return os.SameFile(d.file, info) }
+
+// HasName reports whether the connection's file may still have a path, as after a rename.
+func (d *DB) HasName() bool {
+	d.indexMu.Lock()
+	defer d.indexMu.Unlock()
+	info, err := d.main.Stat()
+	return err != nil || info.Sys().(*syscall.Stat_t).Nlink > 0
+}
 
 // Shared reports whether another process has a connection to the file or its WAL, whatever their names are now.
 func (d *DB) Shared() bool {

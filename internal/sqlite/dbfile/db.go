@@ -101,7 +101,7 @@ func (d *DB) configure(ctx context.Context) (err error) {
 	}
 	// Litestream can resume without a snapshot only if the WAL outlives the last connection.
 	err = d.conn.Raw(func(c any) error {
-		d.resets.attach(c.(sqlite.HookRegisterer))
+		d.resets.Attach(c.(sqlite.HookRegisterer))
 		_, err := c.(sqlite.FileControl).FileControlPersistWAL("main", 1)
 		return err
 	})
@@ -124,7 +124,7 @@ func (d *DB) Close() {
 		_ = d.conn.Close()
 	}
 	_ = d.pool.Close()
-	d.resets.close()
+	d.resets.Close()
 	_ = d.index.Close()
 	_ = d.main.Close()
 }

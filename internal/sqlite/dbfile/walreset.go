@@ -30,18 +30,11 @@ type ResetGuard struct {
 	released   atomic.Pointer[time.Time]
 }
 
-// GuardAllConnections guards each connection that this process opens from now on. They must all be to path.
-func GuardAllConnections(path string) *ResetGuard {
-	g := &ResetGuard{path: path}
-	sqlite.RegisterConnectionHook(func(conn sqlite.ExecQuerierContext, _ string) error {
-		g.attach(conn.(sqlite.HookRegisterer))
-		return nil
-	})
-	return g
-}
+// NewResetGuard returns the guard of a database whose connections a library opens.
+func NewResetGuard(path string) *ResetGuard { return &ResetGuard{path: path} }
 
-// attach has each commit of conn call acquire, under the write lock and before its first frame.
-func (g *ResetGuard) attach(conn sqlite.HookRegisterer) {
+// Attach has each commit of conn call acquire, under the write lock and before its first frame.
+func (g *ResetGuard) Attach(conn sqlite.HookRegisterer) {
 	conn.RegisterCommitHook(func() (rollBack int32) {
 		if g.acquire() != nil {
 			return 1
@@ -92,8 +85,8 @@ func (g *ResetGuard) isHeldSince(at time.Time) bool {
 	return committing || released != nil && !released.Before(at)
 }
 
-// close must follow that of the connections, whose locks it would drop.
-func (g *ResetGuard) close() {
+// Close must follow that of the connections, whose locks it would drop.
+func (g *ResetGuard) Close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	_ = g.index.Close()

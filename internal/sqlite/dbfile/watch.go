@@ -143,11 +143,8 @@ func (d *DB) IndexLockers() (pids []int) {
 	if err != nil {
 		return nil
 	}
-	table, _ := os.ReadFile("/proc/locks")
-	for l := range posixLocks(string(table)) {
-		if l.inode == inode(index) {
-			pids = append(pids, l.pid)
-		}
+	for l := range posixLocks(ReadLockTable()[inode(index)]) {
+		pids = append(pids, l.pid)
 	}
 	return pids
 }
@@ -155,22 +152,21 @@ func (d *DB) IndexLockers() (pids []int) {
 // ExclusiveLocker returns a process that is trying to use locking_mode=EXCLUSIVE, or 0. Such a connection
 // locks the database but not the WAL index, or holds the pending lock. Others do so only for an instant,
 // and a read of /proc/locks misses lines while locks come and go, so every one of several reads must agree.
-func (d *DB) ExclusiveLocker() int {
-	if _, err := d.WAL(); err != nil {
-		return 0
-	}
+// first is the first of those reads, which many databases can share.
+func (d *DB) ExclusiveLocker(first LockTable) int {
+	d.indexMu.Lock()
 	index, err := d.index.Stat()
+	d.indexMu.Unlock()
 	if err != nil {
 		return 0
 	}
-	look := func() int {
-		table, _ := os.ReadFile("/proc/locks")
-		return exclusiveLocker(string(table), inode(d.file), inode(index), os.Getpid())
+	look := func(table LockTable) int {
+		return exclusiveLocker(table[inode(d.file)]+table[inode(index)], inode(d.file), inode(index), os.Getpid())
 	}
-	pid := look()
+	pid := look(first)
 	for i := 0; pid != 0 && i < lockRereads; i++ {
 		time.Sleep(5 * time.Millisecond)
-		if look() != pid {
+		if look(ReadLockTable()) != pid {
 			return 0
 		}
 	}
@@ -183,6 +179,19 @@ type posixLock struct {
 	pid           int
 	device, start string
 	inode         uint64
+	line          string
+}
+
+// LockTable has the lines of /proc/locks by their inodes.
+type LockTable map[uint64]string
+
+func ReadLockTable() LockTable {
+	text, _ := os.ReadFile("/proc/locks") // it is only evidence
+	table := LockTable{}
+	for l := range posixLocks(string(text)) {
+		table[l.inode] += l.line
+	}
+	return table
 }
 
 // posixLocks reads lines such as "1: POSIX ADVISORY READ 42 fe:00:1234 128 128".
@@ -196,7 +205,7 @@ func posixLocks(table string) iter.Seq[posixLock] {
 			pid, _ := strconv.Atoi(f[4])
 			device, number, _ := strings.CutLast(f[5], ":")
 			inode, _ := strconv.ParseUint(number, 10, 64)
-			if !yield(posixLock{pid, device, f[6], inode}) {
+			if !yield(posixLock{pid, device, f[6], inode, line}) {
 				return
 			}
 		}

@@ -69,7 +69,7 @@ func TestBusyLockTableAccusesNobody(t *testing.T) {
 		}
 	})
 	for began := time.Now(); time.Since(began) < time.Second; {
-		if pid := d.ExclusiveLocker(); pid != 0 {
+		if pid := d.ExclusiveLocker(ReadLockTable()); pid != 0 {
 			t.Fatalf("process %d is accused", pid)
 		}
 	}

@@ -28,21 +28,32 @@ type Keeper struct {
 
 	mu          sync.Mutex
 	epoch       *replica.Epoch
-	alone       bool    // the lease is LongLease
-	joined      bool    // and must fall to Lease
+	solitude    solitude
 	sent        Instant // the last heartbeat
 	writing     bool    // it is still under way
 	postponed   bool    // the next one
 	failures    int
 	renewed     Instant // when the last successful renewal in this epoch began; 0 before the first
-	countsFrom  Instant // the start of the lease without promises
+	countsFrom  Instant // the start of the lease that heartbeats have earned
 	announced   renewal // the last heartbeat that was stored
 	storedUsual float64 // UsualLease of the last heartbeat that was stored
 	speed       Speed
 }
 
-// renewal is the time at which a heartbeat was sent, and that from which its lease counts.
-type renewal struct{ began, from Instant }
+// solitude says whether the application runs under the lease.
+type solitude int
+
+const (
+	leased  solitude = iota
+	lone             // heartbeats say that it does not, and it does not once one of them is followed by a listing
+	joining          // the same until the next renewal, from which the lease counts
+)
+
+// renewal is a heartbeat that was sent.
+type renewal struct {
+	began, from Instant // when, and from when its lease counts
+	isLone      bool
+}
 
 func (k *Keeper) update(change func()) {
 	k.mu.Lock()
@@ -51,35 +62,50 @@ func (k *Keeper) update(change func()) {
 }
 
 // Enter moves the heartbeats to e, for good, and looks for claims. The application may start if there is none.
-// alone selects LongLease, which only Join ends. No heartbeat of e may have named a shorter lease then, because it could still arrive.
-func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, alone bool, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
-	k.update(func() { k.epoch, k.renewed, k.alone, k.joined = e, 0, alone, false })
+func (k *Keeper) Enter(ctx context.Context, e *replica.Epoch, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
+	k.update(func() { k.epoch, k.renewed = e, 0 })
 	if err := k.Replica.AwaitHeartbeat(ctx, e.Number); err != nil {
 		return nil, err
 	}
 	return k.beat(ctx, report, RequestLimit(k.Lease), true)
 }
 
-// Alone reports whether the lease is LongLease.
-func (k *Keeper) Alone() (alone bool) {
-	k.update(func() { alone = k.alone })
-	return alone
+// IsLone reports whether heartbeats say that the application runs without its lease.
+func (k *Keeper) IsLone() (isLone bool) {
+	k.update(func() { isLone = k.solitude != leased })
+	return isLone
 }
 
-// Join ends the long lease for this epoch: now if the last renewal is recent, and otherwise with the next one.
+// GoAlone gives the lease up with the next renewal. The host's disk must say that there is no other host.
+func (k *Keeper) GoAlone() {
+	if k.Lease > 0 {
+		k.update(func() { k.solitude = lone })
+	}
+}
+
+// Detach lets a lone host's application run before any heartbeat.
+func (k *Keeper) Detach() {
+	if k.IsLone() {
+		k.Holder.Renew(never)
+	}
+}
+
+// Join takes the lease again: now if the last renewal is recent, and otherwise with the next one.
 func (k *Keeper) Join() {
 	k.update(func() {
-		k.joined = true
-		if k.alone && k.renewed > 0 && k.Clock()-k.renewed < k.Lease/2 {
-			k.shorten()
+		if k.solitude == leased {
+			return
+		}
+		k.solitude = joining
+		if k.renewed > 0 && k.Clock()-k.renewed < k.Lease/2 {
+			k.takeLease()
 		}
 	})
 }
 
-// shorten cuts the lease to what the last renewal would have earned with standbys. Only then may a heartbeat say so.
-// The caller holds k.mu.
-func (k *Keeper) shorten() {
-	k.alone = false
+// takeLease sets the end that the last renewal has earned. Only then may a heartbeat say so. The caller holds k.mu.
+func (k *Keeper) takeLease() {
+	k.solitude = leased
 	k.Holder.Shorten(k.countsFrom + k.Lease)
 }
 
@@ -132,7 +158,7 @@ func (k *Keeper) AwaitTurn(ctx context.Context) error {
 // Its requests get as long as they can be of use, or as keeps them from piling up in a stall.
 func (k *Keeper) Renew(ctx context.Context, report func() replica.Heartbeat) (successor *replica.Epoch, err error) {
 	limit := k.Lease
-	if k.Alone() {
+	if k.IsLone() {
 		limit = max(limit, slowestRequest)
 	}
 	return k.beat(ctx, report, limit, k.Lease > 0)
@@ -156,34 +182,21 @@ func (k *Keeper) RenewAnnounced(ctx context.Context) (successor *replica.Epoch, 
 	return successor, err
 }
 
-// lease returns the lease in force. The caller holds k.mu.
-func (k *Keeper) lease() time.Duration {
-	if k.alone {
-		return LongLease
-	}
-	return k.Lease
-}
-
 // describe adds the terms of the lease to a heartbeat. The caller holds k.mu.
 func (k *Keeper) describe(beat *replica.Heartbeat) {
 	var link replica.Link
 	if beat.Link != nil {
 		link = *beat.Link
 	}
-	link.Lease = k.lease().Seconds()
-	beat.Link, beat.FenceAfter, beat.UsualLease, beat.Renewal, beat.Promises = &link, 0, 0, k.Lease > 0, nil
-	if k.alone {
-		beat.UsualLease = k.Lease.Seconds()
+	link.Lease = k.Lease.Seconds()
+	beat.Link, beat.Renewal = &link, k.Lease > 0
+	beat.FenceAfter, beat.Promised.Lease, beat.UsualLease = 0, 0, 0
+	if k.solitude != leased {
+		link.Lease, beat.UsualLease = LoneSilence.Seconds(), k.Lease.Seconds()
 	}
 }
 
-// InForce returns the length of the lease.
-func (k *Keeper) InForce() (lease time.Duration) {
-	k.update(func() { lease = k.lease() })
-	return lease
-}
-
-// Published returns a heartbeat that has only the link and the terms of the lease. It is long until the standbys can read that it is not.
+// Published returns a heartbeat that has only the link and the terms of the lease. It is that of a lone host until the standbys can read that it is not.
 func (k *Keeper) Published(link *replica.Link) (beat replica.Heartbeat) {
 	beat.Link = link
 	k.update(func() {
@@ -215,7 +228,7 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 			k.failures++
 			return
 		}
-		k.storedUsual, k.announced = beat.UsualLease, renewal{began, from}
+		k.storedUsual, k.announced = beat.UsualLease, renewal{began, from, beat.Alone()}
 		if k.Clock()-began < time.Second {
 			k.failures = 0
 		}
@@ -231,7 +244,7 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 	if successor, err = k.Replica.Successor(ctx, k.epoch); err == nil && successor == nil && k.Lease > 0 {
 		k.update(func() {
 			k.speed.Note(began, k.Clock())
-			k.renew(renewal{began, from})
+			k.renew(renewal{began, from, beat.Alone()})
 		})
 	}
 	return successor, err
@@ -240,8 +253,11 @@ func (k *Keeper) beat(ctx context.Context, report func() replica.Heartbeat, limi
 // renew follows a listing without a claim. The caller holds k.mu.
 func (k *Keeper) renew(r renewal) {
 	k.renewed, k.countsFrom = max(k.renewed, r.began), max(k.countsFrom, r.from)
-	k.Holder.Renew(r.from + k.lease())
-	if k.alone && k.joined {
-		k.shorten()
+	k.Holder.Renew(r.from + k.Lease)
+	switch {
+	case k.solitude == joining:
+		k.takeLease()
+	case k.solitude == lone && r.isLone:
+		k.Holder.Renew(never)
 	}
 }

@@ -27,14 +27,18 @@ func NewObserver(r *replica.Replica, clock Clock, node string, lease time.Durati
 	return &Observer{replica: r, clock: clock, name: node, watch: Watch{Lease: lease}}
 }
 
-func reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
+func (o *Observer) reportOf(e *replica.Epoch, h replica.Heartbeat) Report {
+	lease, usual := h.Lease(), replica.Seconds(h.UsualLease)
+	if h.Alone() && e.Node == o.name { // a host knows that its own application has ended
+		lease, usual = usual, 0
+	}
 	stopped := h.State == replica.Stopped
 	var rest time.Duration
 	if h.Steady {
 		rest = replica.Seconds(h.Period)
 	}
 	return Report{
-		Rest: rest, Epoch: e.Number, Stamp: h.Stamp(), Lease: h.Lease(), Usual: replica.Seconds(h.UsualLease), Renewal: h.Renewal, Entering: h.Entering,
+		Rest: rest, Epoch: e.Number, Stamp: h.Stamp(), Lease: lease, Usual: usual, Renewal: h.Renewal, Entering: h.Entering,
 		Recent:   !stopped && time.Since(h.Time).Abs() < h.Lease()/2,
 		Stopping: h.State == replica.Stopping, Stopped: stopped, Fenced: stopped && h.Supervised, Complete: h.Complete && !h.LeftWritable,
 		Resigned: h.Resigned,
@@ -93,7 +97,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 		ctx, cancel := context.WithTimeout(ctx, w.RequestLimit())
 		defer cancel()
 		if beat, err := o.replica.Heartbeat(ctx, writer); err == nil {
-			s.Writer = reportOf(writer, beat)
+			s.Writer = o.reportOf(writer, beat)
 			o.saw(s, beat)
 		}
 		return writer
@@ -108,7 +112,7 @@ func (o *Observer) look(ctx context.Context, writer *replica.Epoch) *replica.Epo
 	if err != nil {
 		return nil
 	}
-	s = Sighting{Writer: reportOf(writer, beat), Newest: h.Newest.Number}
+	s = Sighting{Writer: o.reportOf(writer, beat), Newest: h.Newest.Number}
 	if s.Newest != writer.Number {
 		claim, err := o.replica.Heartbeat(ctx, h.Newest)
 		if err != nil {
@@ -139,7 +143,7 @@ type Terms struct {
 	Patience func(replica.Heartbeat) time.Duration     // for its answer; nil means none
 	Limit    time.Duration                             // for a primary that is stopping
 	AsHeard  func(replica.Heartbeat) replica.Heartbeat // corrects the timing in a heartbeat
-	LongWait func(replica.Heartbeat)                   // is called once if that primary has the long lease
+	LongWait func(replica.Heartbeat)                   // is called once if that primary was a lone host
 }
 
 // AwaitHandover waits until the last writer, old, has stopped, has lost its lease, or has
@@ -160,11 +164,11 @@ func (o *Observer) AwaitHandover(ctx context.Context, claim, old *replica.Epoch,
 			answered = true
 			h.Answered(o.clock())
 		}
-		if v = h.Step(reportOf(old, beat), o.clock()); v != Waiting {
+		if v = h.Step(o.reportOf(old, beat), o.clock()); v != Waiting {
 			return beat, v, nil
 		}
 		pause := handoverPoll
-		if beat.Alone() && !beat.Alive() {
+		if beat.Alone() && !beat.Alive() && old.Node != o.name {
 			announce.Do(func() { terms.LongWait(beat) })
 			pause = replica.ClaimPoll
 		}

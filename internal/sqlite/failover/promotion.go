@@ -78,7 +78,7 @@ func (p Promotion) FileLoss() string {
 	case !p.Directory:
 		return fmt.Sprintf("Files beside the database are not replicated, and stay on %s. To cover them, name the directory.", p.OldHost)
 	case p.Lossless:
-		return fmt.Sprintf("Some files beside the databases may be only on %s: it could not read them, has them behind a symbolic link, or runs holdfast 1.0.", p.OldHost)
+		return fmt.Sprintf("Some files beside the databases may be only on %s: it could not read them, or has them behind a symbolic link.", p.OldHost)
 	}
 	return "The same holds for the files beside the databases."
 }

@@ -70,7 +70,7 @@ func Judge(s Succession, c Candidate) Right {
 // LeaseIsOthers reports whether another standby may still renew the lease of the writer's application.
 func (s Succession) LeaseIsOthers(c Candidate) bool {
 	named := s.Standby.Log != "" && s.Standby.Node != c.Node && !s.LogStored && !mutation.AnyStandbyTakesOver.Active()
-	return (named || s.Beat.Promises != nil) && s.Beat.State != replica.Stopped && s.Writer.Node != c.Node
+	return named && s.Beat.State != replica.Stopped && s.Writer.Node != c.Node
 }
 
 // Suspicion is what a standby knows about its primary without the bucket.

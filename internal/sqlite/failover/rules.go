@@ -15,8 +15,12 @@ type Instant = time.Duration
 // MinLease is the shortest lease, and the default of automatic failover.
 const MinLease = 5 * time.Second
 
-// LongLease is the default of a host without standbys. It outlasts a stall of a minute, and the renewals around that.
-const LongLease = 70 * time.Second
+// LoneSilence is how long a host waits for a heartbeat before it replaces a lone one, which holds no lease.
+// It outlasts a stall of a minute, and the heartbeats around that.
+const LoneSilence = 70 * time.Second
+
+// never is the end of a lone host's lease.
+const never Instant = 1 << 62
 
 // maxStretched bounds what a slow bucket makes of the default lease.
 const maxStretched = 8 * MinLease
@@ -69,7 +73,7 @@ type Report struct {
 	Epoch uint64
 	Stamp string        // differs between any two heartbeats
 	Lease time.Duration // 0 if the application runs without one
-	Usual time.Duration // the lease with standbys, if the primary has none and therefore a longer one
+	Usual time.Duration // the lease that a lone primary would take; Lease is then LoneSilence
 	Rest  time.Duration // until the next heartbeat of a steady primary
 
 	Renewal  bool // only heartbeats renew the lease; before, any listing without a claim did

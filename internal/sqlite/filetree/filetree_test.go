@@ -92,7 +92,7 @@ func (s *site) save() Journal {
 	s.Helper()
 	s.check(s.tracker.Flush(s.Context(), false))
 	u := s.tracker.Update(time.Now())
-	s.check(s.Catalog.SaveCatalog(nil, u.JournalUpdate))
+	s.check(s.Catalog.SaveCatalog(nil, nil, u.JournalUpdate))
 	s.tracker.Saved(u)
 	rows, err := s.Catalog.Journal()
 	s.check(err)

@@ -10,11 +10,11 @@ import (
 
 // Health is the body of /health.
 type Health struct {
-	Role   string          `json:"role"`
-	Epoch  uint64          `json:"epoch"`
-	TXID   uint64          `json:"txid"`
-	Lag    float64         `json:"lag_seconds"`
-	Alarms []replica.Alarm `json:"alarms"`
+	Role   string  `json:"role"`
+	Epoch  uint64  `json:"epoch"`
+	TXID   uint64  `json:"txid"`
+	Lag    float64 `json:"lag_seconds"`
+	Alarms Alarms  `json:"alarms"`
 
 	// On a primary, some standby would take over. On a standby, this one would.
 	FailoverReady  bool   `json:"failover_ready"`
@@ -37,13 +37,20 @@ type Health struct {
 
 func Starting() Health { return Health{Role: replica.RoleStarting, FailoverReason: "it is starting"} }
 
-func (h *Health) Raise(name alarm.Kind, cause error) {
-	h.Alarms = append(h.Alarms, replica.Alarm{Name: name, Message: cause.Error()})
+// Alarms are those that are raised.
+type Alarms []replica.Alarm
+
+func (all *Alarms) Raise(name alarm.Kind, cause error) {
+	*all = append(*all, replica.Alarm{Name: name, Message: cause.Error()})
 }
 
-func (h *Health) Has(name alarm.Kind) bool {
-	return slices.ContainsFunc(h.Alarms, func(a replica.Alarm) bool { return a.Name == name })
+func (all Alarms) Has(name alarm.Kind) bool {
+	return slices.ContainsFunc(all, func(a replica.Alarm) bool { return a.Name == name })
 }
+
+func (h *Health) Raise(name alarm.Kind, cause error) { h.Alarms.Raise(name, cause) }
+
+func (h *Health) Has(name alarm.Kind) bool { return h.Alarms.Has(name) }
 
 // Healthy is about this host, so a missing standby or a dead receiver does not count.
 func (h *Health) Healthy() bool {

@@ -13,14 +13,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Reasons why a host cannot be the primary now.
+// Reasons why a start or a promotion fails.
 var (
-	ErrSuperseded = errors.New("superseded")
-	ErrRunning    = errors.New("is running")
-	ErrChanged    = errors.New("another primary was active during the start: try again")
+	ErrRunning   = errors.New("is running")
+	ErrOvertaken = errors.New("another primary was active during the start: try again")
 )
 
-// ErrCopied makes a host start again with a new node ID.
+// ErrCopied is the reason for role.StateCopied.
 var ErrCopied = errors.New("the state directory is a copy of another host's")
 
 // DefaultStopTimeout is the time from SIGTERM to SIGKILL.
@@ -31,12 +30,12 @@ const handoverLimit = 2*DefaultStopTimeout + 30*time.Second + replica.HeartbeatT
 
 // SupersededBy is the refusal for a former primary's file.
 func (n *Host) SupersededBy(e *replica.Epoch) error {
-	return errkind.Refuse("%s is %w by epoch %d on %s. The file is now read-only, and has any commits that were not replicated; `holdfast sqlite follow --rejoin` keeps those in a copy, and makes this host a standby",
-		n.Shown, ErrSuperseded, e.Number, e.Host)
+	return errkind.Refuse("%s is superseded by epoch %d on %s. The file is now read-only, and has any commits that were not replicated; `holdfast sqlite follow --rejoin` keeps those in a copy, and makes this host a standby",
+		n.Shown, e.Number, e.Host)
 }
 
 // RequireDown watches the heartbeat of e until it has expired, and fails if the owner is running.
-// It waits for an owner that is starting or stopping, and then returns ErrChanged.
+// It waits for an owner that is starting or stopping, and then returns ErrOvertaken.
 func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 	if e == nil || e.Instance == n.Dir.Owner.Instance { // we hold that instance's lock
 		return nil
@@ -58,7 +57,7 @@ func (n *Host) RequireDown(ctx context.Context, e *replica.Epoch) error {
 		if changed == nil && beat.State != replica.Stopped {
 			n.Log.Info("waiting for another primary", "host", e.Host, "state", beat.State)
 		}
-		since, changed = time.Now(), ErrChanged
+		since, changed = time.Now(), ErrOvertaken
 	}
 	if err := cmp.Or(err, changed); err != nil {
 		return err
@@ -117,7 +116,7 @@ func (n *Host) NextEpoch(ctx context.Context, h replica.History, database string
 		return e, n.Replica.Start(ctx, e, nil)
 	}
 	if h.Current == nil || now.Current.Number != h.Current.Number {
-		return nil, ErrChanged
+		return nil, ErrOvertaken
 	}
 	if judged != nil {
 		if err := n.confirmEvidence(ctx, e, now.Current, judged, claimed); err != nil {
@@ -149,22 +148,22 @@ func (n *Host) confirmEvidence(ctx context.Context, claim, current *replica.Epoc
 	}
 	beat, err := n.Replica.Heartbeat(ctx, judged.Current)
 	if err == nil && (beat.Revision != judged.Beat.Revision || beat.TXID != judged.Beat.TXID || writer.Number > judged.Current.Number) {
-		err = ErrChanged
+		err = ErrOvertaken
 	}
 	return err
 }
 
-// confirmSuccession repeats RequireFileMayLead after the claim, when the bucket's answer binds.
+// confirmSuccession repeats JudgeFile after the claim, when the bucket's answer binds.
 func (n *Host) confirmSuccession(ctx context.Context, current, writer *replica.Epoch, last replica.Heartbeat) error {
 	s, err := n.ReadSuccession(ctx, writer, last)
 	if err != nil {
 		return err
 	}
-	switch err := n.RequireFileMayLead(ctx, current, s); {
-	case errors.Is(err, ErrAwaitsStandby), errors.Is(err, ErrLacksTail):
-		return ErrChanged
+	switch right, err := n.JudgeFile(ctx, current, s); {
 	case err != nil:
 		return err
+	case right != MayLead:
+		return ErrOvertaken
 	}
 	return n.AwaitLinkLease(ctx, s)
 }
@@ -176,7 +175,7 @@ func (n *Host) AwaitHandover(ctx context.Context, claim, old *replica.Epoch, cla
 		return beat, failover.Safe, err
 	}
 	longWait := func(beat replica.Heartbeat) {
-		n.Log.Info("waiting for the lease of the last primary, which had no standby", "host", old.Host, "lease", beat.Lease())
+		n.Log.Info("waiting for a sign of life from the last primary, which had no other host", "host", old.Host, "patience", beat.Lease())
 	}
 	return n.Observer.AwaitHandover(ctx, claim, old, failover.Terms{Claimed: claimed, Patience: patience, AsHeard: n.AsHeard, Limit: handoverLimit, LongWait: longWait})
 }

@@ -40,6 +40,10 @@ type Disk interface {
 
 	// RecoveredEnd returns the last commit in the WAL of a database, by its name in a directory or by "".
 	RecoveredEnd(name string) dbfile.WALPosition
+	// LastUpload returns how much of the WAL Litestream's last local file of an epoch has.
+	LastUpload(epoch uint64) dbfile.WALPosition
+	// HasWriter reports whether another program has one of the files open for writing. None may be open in this process.
+	HasWriter() bool
 	FlushWALs() error
 	TempFile() (*os.File, error)
 	OpenCopy(markUnready func()) StandbyCopy
@@ -48,6 +52,7 @@ type Disk interface {
 // StandbyCopy is the file of a standby. It saves its position in the state directory.
 type StandbyCopy interface {
 	Usable() bool
+	Databases() int
 	CheckFile(ctx context.Context, always bool) error
 	LastVerified() time.Time // when CheckFile last read every page
 	Advance(ctx context.Context, limit uint64) error
@@ -81,6 +86,12 @@ func (d LocalDisk) Present() bool { return d.Owner.Present(d.Force) }
 func (d LocalDisk) Inspect(ctx context.Context, e *plan.Evidence) error { return d.InspectAll(ctx, e) }
 
 func (d LocalDisk) CarryOut(ctx context.Context, r plan.Request) error { return d.CarryOutAll(ctx, r) }
+
+func (d LocalDisk) LastUpload(epoch uint64) dbfile.WALPosition {
+	return dbfile.PositionOf(d.Dir.LastStaged(epoch))
+}
+
+func (d LocalDisk) HasWriter() bool { return d.Owner.HasWriter() }
 
 func (d LocalDisk) TempFile() (*os.File, error) { return d.Dir.TempFile() }
 

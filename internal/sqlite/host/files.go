@@ -32,8 +32,8 @@ func (n *Host) BecomeStandby(ctx context.Context) error {
 // A worker that has outlived holdfast would stay read-only, so the bucket then gets a second to show that the host is alone.
 func (n *Host) SealAtStart(ctx context.Context) {
 	r := plan.Request{Event: plan.Start, Supervised: n.Exec != "", Force: n.Force}
-	if r.Supervised && n.Dir.SealAtStart && n.HasWriter() {
-		r.Standbys = n.standbysWithin(time.Second)
+	if r.Supervised && n.Dir.SealAtStart && n.Disk.HasWriter() {
+		r.Standbys = n.standbysWithin(time.Second, n.PresumedStandbys())
 	}
 	if err := n.Disk.CarryOut(ctx, r); err != nil {
 		n.Log.Warn("cannot keep other programs from writing", "error", err)
@@ -65,5 +65,28 @@ func (n *Host) Tidy(ctx context.Context) {
 
 // SavePrimary saves the role, with these fields of the state.
 func (n *Host) SavePrimary(closing uint64, sealAtStart bool) error {
-	return n.Dir.Save(statedir.State{Role: replica.RolePrimary, Closing: closing, SealAtStart: sealAtStart, ShortLease: n.Dir.ShortLease})
+	return n.Dir.Save(statedir.State{Role: replica.RolePrimary, Closing: closing, SealAtStart: sealAtStart, Lone: n.Dir.Lone})
+}
+
+// MayBeLone reports whether the host does without a lease while there is no other one. An explicit --fence-after always holds.
+func (n *Host) MayBeLone() bool { return n.Stretch || n.FenceAfter == 0 }
+
+// IsLone reports whether its own disk says that there is no other host.
+func (n *Host) IsLone() bool { return n.MayBeLone() && n.Dir.Lone.URL == n.Replica.URL() }
+
+// SaveSolitude durably records that there is no other host. The zero record says that there may be one.
+func (n *Host) SaveSolitude(record statedir.Solitude) error {
+	next := n.Dir.State
+	if next.Lone == record {
+		return nil
+	}
+	next.Lone = record
+	return n.Dir.Save(next)
+}
+
+// ForgetSolitude follows a sign of another host.
+func (n *Host) ForgetSolitude() {
+	if err := n.SaveSolitude(statedir.Solitude{}); err != nil {
+		n.Log.Error("cannot record that there is another host, so no standby is accepted", "error", err)
+	}
 }

@@ -48,12 +48,7 @@ type Host struct {
 	Joined   atomic.Bool // the bucket holds this host's database, so the host may report itself
 	Newcomer atomic.Bool // it started without a database of its own, and has never seen a primary run
 
-	// Only the goroutine of the role uses these.
-	Claims         int            // made by this process
-	Stretched      time.Duration  // the lease for a slow bucket; 0 otherwise
-	Fitted         time.Duration  // the lease that the renewals of its last run would have needed
-	ConsentAfter   *replica.Epoch // whose last commits a person has given up
-	StoppedCleanly bool           // its last run as the primary ended with every commit in the bucket
+	Memory
 
 	health   atomic.Pointer[func() health.Health] // of the current role
 	commands atomic.Pointer[Commands]             // nil unless it is the primary
@@ -61,6 +56,15 @@ type Host struct {
 	rejected atomic.Pointer[rejectedLog]
 	probe    DiskProbe
 	tidyNow  routine.Signal
+}
+
+// Memory is what one role leaves for the next. Only the goroutine of the role uses it.
+type Memory struct {
+	Claims         int            // made by this process
+	Stretched      time.Duration  // the lease for a slow bucket; 0 otherwise
+	Fitted         time.Duration  // the lease that the renewals of its last run would have needed
+	ConsentAfter   *replica.Epoch // whose last commits a person has given up
+	StoppedCleanly bool           // its last run as the primary ended with every commit in the bucket
 }
 
 // New sends no request, and does not lock the state directory.

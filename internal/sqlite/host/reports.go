@@ -59,14 +59,25 @@ func (n *Host) SendReports(ctx context.Context) {
 }
 
 // Standbys says whether another host may take over. It asks the bucket, because a deploy has just restarted the standbys.
-func (n *Host) Standbys() plan.Standbys { return n.standbysWithin(replica.RequestTimeout) }
+// Without an answer, it returns presumed.
+func (n *Host) Standbys(presumed plan.Standbys) plan.Standbys {
+	return n.standbysWithin(replica.RequestTimeout, presumed)
+}
 
-func (n *Host) standbysWithin(patience time.Duration) plan.Standbys {
+// PresumedStandbys is what the host's own disk says about the others.
+func (n *Host) PresumedStandbys() plan.Standbys {
+	if n.IsLone() {
+		return plan.NoStandby
+	}
+	return plan.MayTakeOver
+}
+
+func (n *Host) standbysWithin(patience time.Duration, presumed plan.Standbys) plan.Standbys {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	nodes, err := n.Replica.Nodes(ctx)
 	if err != nil {
-		return plan.MayTakeOver
+		return presumed
 	}
 	nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == n.Dir.Owner.Node })
 	if len(nodes) == 0 {

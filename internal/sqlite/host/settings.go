@@ -17,7 +17,7 @@ type Settings struct {
 	MaxLag      time.Duration // raises an alarm
 	Retention   time.Duration
 	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
-	Stretch     bool                // FenceAfter is the default, which a slow bucket or the lack of standbys lengthens
+	Stretch     bool                // FenceAfter is the default, which a slow bucket lengthens and a lone host does without
 	PeerAddress string              // at which the other hosts reach this one; optional
 	Async       bool                // its commits wait for no standby, and it takes over even if that loses some
 	StopTimeout time.Duration       // from SIGTERM to SIGKILL

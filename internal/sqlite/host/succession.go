@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -113,62 +112,64 @@ func (n *Host) RequireSilent(ctx context.Context, e *replica.Epoch, beat replica
 	return errkind.Refuse("%s holds epoch %d of %s and %w, although it does not reach the bucket: repair that, or stop it first", e.Host, e.Number, n.Replica.URL(), ErrRunning)
 }
 
-// Reasons why the file that a host has may not lead.
-var (
-	ErrAwaitsStandby = errors.New("waits for the standby")
-	ErrLacksTail     = errors.New("lacks commits that the standby has stored")
+// FileRight says whether an admitted file is known to have every acknowledged commit of the application.
+type FileRight int
+
+const (
+	MayLead       FileRight = iota
+	AwaitsStandby           // only the standby can tell
+	LacksTail               // of the log that the standby has stored
 )
 
-// RequireFileMayLead fails unless an admitted file is known to have every acknowledged commit of the application.
-// current is the newest epoch that has started.
-func (n *Host) RequireFileMayLead(ctx context.Context, current *replica.Epoch, s failover.Succession) error {
+// JudgeFile fails if waiting cannot make the file the primary's. current is the newest epoch that has started.
+func (n *Host) JudgeFile(ctx context.Context, current *replica.Epoch, s failover.Succession) (FileRight, error) {
 	c := n.Candidate(s.Writer)
 	c.OwnFile, c.DistrustsLog = true, n.isRejected(s)
 	if current.Node == c.Node && s.Writer.Node != c.Node { // its promotion was judged, and then interrupted
-		return nil
+		return MayLead, nil
 	}
 	switch right := failover.Judge(s, c); {
 	case n.Force:
 	case right == failover.LogIsStored, right == failover.HasLog:
-		return n.requireLogInFile(ctx, s)
+		return n.compareWithLog(ctx, s)
 	case right == failover.NoRight && s.Standby.Current:
-		return errkind.With(errors.New(n.ExplainLoss(s)), ErrAwaitsStandby)
+		return AwaitsStandby, nil
 	case right == failover.NoRight:
-		return errkind.With(errkind.Refuse("%s may lack the last commits of %s, which did not stop cleanly: start that host, or power it off and give --force once", n.Shown, s.Writer.Host), localfile.ErrStale)
+		return LacksTail, errkind.With(errkind.Refuse("%s may lack the last commits of %s, which did not stop cleanly: start that host, or power it off and give --force once", n.Shown, s.Writer.Host), localfile.ErrStale)
 	}
-	return nil
+	return MayLead, nil
 }
 
-// requireLogInFile returns ErrLacksTail only if the log can make up for that. Otherwise the file is the best copy, and a person decides.
-func (n *Host) requireLogInFile(ctx context.Context, s failover.Succession) error {
+// compareWithLog returns LacksTail only if the log can make up for that. Otherwise the file is the best copy, and a person decides.
+func (n *Host) compareWithLog(ctx context.Context, s failover.Succession) (FileRight, error) {
 	log, err := n.OpenLog(ctx, s)
 	if err != nil {
-		return err
+		return LacksTail, err
 	}
 	defer log.Close()
-	if err = n.findLogInFile(log, s); err == nil || s.Writer.Node != n.Dir.Node {
-		return err
+	if n.hasLogInFile(log, s) {
+		return MayLead, nil
+	}
+	if s.Writer.Node != n.Dir.Node {
+		return LacksTail, nil
 	}
 	if _, unusable := log.Check(); n.RejectLog(s, unusable) {
-		return errkind.With(errors.New(n.ExplainLoss(s)), ErrAwaitsStandby)
+		return AwaitsStandby, nil
 	}
-	return err
+	return LacksTail, nil
 }
 
-func (n *Host) findLogInFile(log *commitlog.Contents, s failover.Succession) error {
+func (n *Host) hasLogInFile(log *commitlog.Contents, s failover.Succession) bool {
 	all, err := log.All()
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrLacksTail, err)
+		return false
 	}
 	for name, changes := range all {
 		if s.Writer.Node != n.Dir.Node || !changes.AreIn(n.Disk.RecoveredEnd(name)) {
-			return ErrLacksTail
+			return false
 		}
 	}
-	if !n.Directory.HasFilesOf(log) {
-		return ErrLacksTail
-	}
-	return nil
+	return n.Directory.HasFilesOf(log)
 }
 
 // AwaitLinkLease returns when no answer of a standby can keep the writer's application running. This host must be fenced.

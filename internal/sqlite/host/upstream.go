@@ -30,7 +30,7 @@ type PrimaryView struct {
 	Stopped bool // it has said so
 	Down    bool // or its heartbeats have ended
 	Link    *replica.Link
-	Alone   bool // it runs, and still has the long lease
+	Alone   bool // it runs, and has not taken a lease yet
 }
 
 func (u *Upstream) View() PrimaryView {

@@ -26,6 +26,10 @@ const (
 	HiddenDir   = ".holdfast"
 	catalogName = "catalog.db"
 	MembersDir  = "files"
+	// namesDir has a file with the name of each member that no search finds.
+	namesDir = "names"
+	// temporarySuffix ends the name of a file that stays plain whatever a program commits to it, such as an export.
+	temporarySuffix = ".tmp"
 )
 
 var (
@@ -71,9 +75,6 @@ func Resolve(path string) (string, error) {
 	} else if err == nil && !info.Mode().IsRegular() {
 		return "", errkind.Invalid("%s is %w: name a file or a directory", path, dbfile.ErrNotDatabase)
 	}
-	if !Replicable(path) {
-		return "", errkind.Invalid("Litestream cannot open %s: choose a path without ?, # and %%", path)
-	}
 	return path, nil
 }
 
@@ -98,11 +99,8 @@ func MayWrite(path string) error {
 	return nil
 }
 
-// MaxMembers is the number of databases that a directory can have. Each has a Litestream process.
-const MaxMembers = 100
-
-// Replicable reports whether Litestream can open a file with that path or name.
-func Replicable(path string) bool { return !strings.ContainsAny(path, "?#%") }
+// MaxMembers is the number of databases that a directory can have. Each takes about ten descriptors.
+const MaxMembers = 1000
 
 // RootOf returns the directory whose catalog is at path, or "" for any other file.
 func RootOf(path string) string {
@@ -144,27 +142,31 @@ func IsCandidate(name string, e fs.DirEntry) bool {
 	return DatabaseName.MatchString(name) || e.Type().IsRegular() && !strings.Contains(name, "/") && !ignoredName.MatchString(name)
 }
 
-// MayBeMember reports whether a database with this name in a directory is replicated.
-func MayBeMember(name string) bool { return NamesDatabase(name) && Replicable(name) }
+// MayBeMember reports whether a file with this name in a directory becomes a database once a program commits to it.
+func MayBeMember(name string) bool {
+	return NamesDatabase(name) || !isOurs(name) && DatabaseOf(name) == name && !strings.HasSuffix(name, temporarySuffix)
+}
 
-// NamesDatabase reports whether a SQLite file with this name in a directory counts as a database, and not as a plain file.
+// NamesDatabase reports whether a SQLite file with this name in a directory counts as a database even without a commit.
 func NamesDatabase(name string) bool {
-	return !isHidden(name) && (DatabaseName.MatchString(name) || !strings.Contains(name, "/") && !ignoredName.MatchString(name))
-}
-
-func isHidden(name string) bool {
-	return !dbfile.ValidName(name) || strings.Contains(name, StateSuffix+"/")
-}
-
-// ExplainName says why MayBeMember refuses a name, and what to do.
-func ExplainName(name string) error {
-	switch {
-	case !Replicable(name):
-		return errors.New("its name has a ?, # or %: rename it")
-	case isHidden(name):
-		return errors.New("it is hidden: move it, or leave it out with --exclude")
+	if isOurs(name) || strings.Contains("/"+name, "/.") {
+		return false
 	}
-	return errors.New("its name must end in .db, .db3, .sqlite or .sqlite3: rename it, or leave it out with --exclude")
+	return DatabaseName.MatchString(name) || !strings.Contains(name, "/") && !ignoredName.MatchString(name)
+}
+
+// isOurs reports whether a name belongs to holdfast's state, or to a file that it has kept.
+func isOurs(name string) bool {
+	isKept := strings.Contains(name, ".old-") || strings.HasSuffix(name, "."+ModifiedLabel) || strings.HasSuffix(name, "."+ReplicatedLabel)
+	return !dbfile.ValidName(name) || strings.Contains(name, StateSuffix+"/") || isKept && KeptName.MatchString(name)
+}
+
+// ExplainName says why a file that gets commits is no database of its directory, and what to do.
+func ExplainName(name string) error {
+	if MayBeMember(name) {
+		return errors.New("it has a rollback journal and no database's name: set journal_mode=WAL, or leave it out with --exclude")
+	}
+	return errors.New("its name is that of a temporary file or of one of holdfast's: rename it, or leave it out with --exclude")
 }
 
 func IsDatabase(path string) bool {
@@ -173,7 +175,9 @@ func IsDatabase(path string) bool {
 }
 
 // DatabasesIn returns the names of the databases under root, without the plain files. None of them may be open in this process.
-func DatabasesIn(root string) []string { return DatabasesAmong(root, Candidates(root, true)) }
+func DatabasesIn(root string) []string {
+	return DatabasesAmong(root, append(Candidates(root, true), Adopted(root)...))
+}
 
 // DatabasesAmong is DatabasesIn for some of the candidates.
 func DatabasesAmong(root string, candidates []string) []string {
@@ -194,4 +198,22 @@ func CatalogOf(root string) string { return filepath.Join(root, HiddenDir, catal
 // MemberState is the path from which the state directory of a directory's database takes its name.
 func MemberState(root, name string) string {
 	return filepath.Join(root, HiddenDir, MembersDir, fmt.Sprintf("%.12x", sha256.Sum256([]byte(name))))
+}
+
+// NameRecord is the file that has the name of a member for which NamesDatabase is false.
+func NameRecord(root, name string) string {
+	return filepath.Join(root, HiddenDir, namesDir, filepath.Base(MemberState(root, name)))
+}
+
+// Adopted returns the members that have a NameRecord.
+func Adopted(root string) (names []string) {
+	dir := filepath.Join(root, HiddenDir, namesDir)
+	records, _ := os.ReadDir(dir) // most directories have none
+	for _, record := range records {
+		name, _ := os.ReadFile(filepath.Join(dir, record.Name()))
+		if dbfile.ValidName(string(name)) && Exists(MemberState(root, string(name))+StateSuffix) {
+			names = append(names, string(name))
+		}
+	}
+	return names
 }

@@ -51,7 +51,7 @@ func MayBeOtherFile(name string) bool {
 		return true
 	}
 	kept := KeptName.FindStringSubmatch(name)
-	return kept == nil || !MayBeMember(kept[1])
+	return kept == nil || !NamesDatabase(kept[1]) && !strings.HasPrefix(kept[2], "old-")
 }
 
 // PlainMarker is the file whose existence says that a SQLite file is a backup or an upload, which holdfast never changes.

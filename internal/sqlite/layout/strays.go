@@ -11,25 +11,24 @@ import (
 
 var (
 	errBehindLink = errors.New("holdfast does not follow symbolic links: move it into the directory, or mount its volume there")
-	ErrOtherName  = errors.New("in a subdirectory, its name must end in .db, .db3, .sqlite or .sqlite3")
 	ErrUnlisted   = errors.New("it may hold databases")
 )
 
-// treeSearch finds the databases in the subdirectories of root, and the strays: files that
+// treeSearch finds the files under root that may be databases, and the strays: files that
 // look like databases but are out of holdfast's reach, and directories that it cannot list.
 type treeSearch struct {
 	root    string
-	nested  []string
+	found   []string
 	strays  map[string]error
 	visited map[string]bool // the real paths of root and of the links that were followed
 }
 
-func SearchTree(root string) (nested []string, strays map[string]error) {
+func SearchTree(root string) (candidates []string, strays map[string]error) {
 	t := treeSearch{root: root, strays: map[string]error{}, visited: map[string]bool{}}
 	resolved, _ := filepath.EvalSymlinks(root)
 	t.visited[resolved] = true
 	t.search("", resolved, false)
-	return t.nested, t.strays
+	return t.found, t.strays
 }
 
 // search lists the directory dir, whose real path is resolved.
@@ -80,13 +79,11 @@ func (t *treeSearch) classify(name string, link, linked bool) {
 	case DatabaseName.MatchString(name) && linked:
 		t.strays[name] = errBehindLink
 	case DatabaseName.MatchString(name):
-		if nested {
-			t.nested = append(t.nested, name)
-		}
+		t.found = append(t.found, name)
 	case ignoredName.MatchString(owner), DatabaseName.MatchString(owner):
 	case link && !nested, owner != name && linked:
 		t.strays[owner] = errBehindLink
-	case owner != name && nested && FileSize(filepath.Join(t.root, name)) > 0: // a reader leaves an empty WAL
-		t.strays[owner] = ErrOtherName
+	case owner != name, !nested:
+		t.found = append(t.found, owner)
 	}
 }

@@ -7,125 +7,178 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math"
-	"net/http"
-	"path/filepath"
+	"maps"
+	"net/rpc"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/benbjohnson/litestream"
-	"github.com/superfly/ltx"
+	"modernc.org/sqlite"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
-	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 )
 
-// server is the child process.
-type server struct {
-	db *litestream.DB
+// parallelCompactions bounds the memory and the requests of compactions, which are all due at the same times.
+const parallelCompactions = 4
 
-	staging sync.Mutex // for resets
-	resets  *dbfile.ResetGuard
+// Server is the child process. Only net/rpc calls its methods.
+type Server struct {
+	compactions routine.Turns
+
+	mu        sync.Mutex
+	replica   *replica.Replica // nil before the first Open
+	retention time.Duration
+	databases map[uint64]*database // by ID
 }
 
-// Serve is the process that Spec.Start starts. It compacts by itself, and uploads when Sync asks for that.
-func Serve(ctx context.Context, input io.Reader, output io.Writer) error {
-	var j job
-	if err := json.NewDecoder(input).Decode(&j); err != nil {
-		return errors.New("only holdfast itself runs this command")
+// Serve is the process that a Child starts. It returns when its input or ctx has ended, and no local file is being written.
+func Serve(ctx context.Context, input io.Reader, output, log io.Writer) error {
+	slog.SetDefault(slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn})))
+	s := newServer()
+	calls := rpc.NewServer()
+	if err := calls.Register(s); err != nil {
+		return err
 	}
-	slog.SetDefault(slog.New(slog.NewTextHandler(output, &slog.HandlerOptions{Level: slog.LevelWarn})))
-	r, err := replica.OpenWith(ctx, j.Access, j.Keys)
+	ctx, end := context.WithCancel(ctx)
+	defer end()
+	go calls.ServeConn(connection{input, output, end})
+	<-ctx.Done()
+	for _, d := range s.list() {
+		d.staging.Lock() // for good
+	}
+	return nil
+}
+
+// connection reports its end at once. net/rpc would first wait for the calls, which may hang in the bucket.
+type connection struct {
+	input io.Reader
+	io.Writer
+	ended func()
+}
+
+func (c connection) Read(p []byte) (int, error) {
+	n, err := c.input.Read(p)
+	if err != nil {
+		c.ended()
+	}
+	return n, err
+}
+
+func (c connection) Close() error {
+	c.ended()
+	return nil
+}
+
+func newServer() *Server {
+	s := &Server{compactions: routine.NewTurns(parallelCompactions), databases: map[uint64]*database{}}
+	sqlite.RegisterConnectionHook(s.guardConnection)
+	return s
+}
+
+// guardConnection refuses a connection whose database it cannot tell, because its commits could corrupt that.
+func (s *Server) guardConnection(conn sqlite.ExecQuerierContext, dsn string) error {
+	path, _, _ := strings.Cut(strings.TrimPrefix(dsn, "file:"), "?")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, d := range s.databases {
+		if d.db.Path() == path {
+			d.resets.Attach(conn.(sqlite.HookRegisterer))
+			return nil
+		}
+	}
+	return fmt.Errorf("no guard against a reset of the WAL fits %q", dsn)
+}
+
+func (s *Server) list() []*database {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.databases))
+}
+
+func (s *Server) Open(request OpenRequest, _ *bool) error {
+	if err := s.configure(request.Settings); err != nil {
+		return err
+	}
+	d, err := openDatabase(request.Spec, s.replica, s.retention)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", request.Spec.Path, err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.databases[request.ID] = d
+	return nil
+}
+
+// configure opens the bucket and starts the timers that all databases share, unless that is done.
+func (s *Server) configure(encoded []byte) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.replica != nil {
+		return nil
+	}
+	var settings Settings
+	if err := json.Unmarshal(encoded, &settings); err != nil {
+		return fmt.Errorf("read the settings: %w", err)
+	}
+	r, err := replica.OpenWith(context.Background(), settings.Access, settings.Keys)
 	if err != nil {
 		return err
 	}
-	s := &server{db: j.newDB(r), resets: dbfile.GuardAllConnections(j.Path)}
-	store := j.newStore(s.db)
-	if err := store.Open(ctx); err != nil {
-		return fmt.Errorf("open %s: %w", j.Path, err)
+	s.replica, s.retention = r, settings.Retention
+	for _, level := range levels(s.retention) {
+		go s.schedule(level.NextCompactionAt, func(d *database) { d.compact(s.compactions, level, true) })
 	}
-	listener, err := statedir.ListenAsLitestream(ctx, j.StateDir)
-	if err != nil {
-		return fmt.Errorf("listen in %s: %w", j.StateDir, err)
+	next := func(now time.Time) time.Time { return now.Add(expiryPeriod) }
+	go s.schedule(next, func(d *database) { d.expireIncrements(s.compactions) })
+	return nil
+}
+
+// schedule starts a job for each database whenever that is due.
+func (s *Server) schedule(next func(now time.Time) time.Time, job func(*database)) {
+	for {
+		time.Sleep(time.Until(next(time.Now())))
+		for _, d := range s.list() {
+			go d.do(func() { job(d) })
+		}
 	}
-	go j.expireIncrements(ctx, r, s.db)
-	routes := http.NewServeMux()
-	routes.HandleFunc("GET /info", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "{}") })
-	routes.HandleFunc("POST /sync", s.handleSync)
-	failed := make(chan error, 1)
-	go func() { failed <- (&http.Server{Handler: routes, ReadHeaderTimeout: time.Hour}).Serve(listener) }()
-	select {
-	case err := <-failed:
+}
+
+func (s *Server) Sync(request SyncRequest, reply *SyncReply) error {
+	s.mu.Lock()
+	d := s.databases[request.ID]
+	s.mu.Unlock()
+	err := errClosed
+	if d != nil {
+		d.do(func() { reply.TXID, err = d.sync(request.Upload) })
+	}
+	switch {
+	case errors.Is(err, errClosed):
 		return err
-	case <-ctx.Done():
-		s.staging.Lock()
-		defer s.staging.Unlock()
-		return store.Close(context.WithoutCancel(ctx))
+	case err != nil:
+		*reply = SyncReply{Error: err.Error(), Refused: errors.Is(err, bucket.ErrDenied) || errors.Is(err, bucket.ErrNoBucket)}
+	case request.Upload:
+		d.first.Do(func() { go d.do(func() { d.compactFirst(s.compactions, levels(s.retention)) }) })
 	}
+	return nil
 }
 
-func (j job) newDB(r *replica.Replica) *litestream.DB {
-	db := litestream.NewDB(j.Path)
-	db.SetMetaPath(filepath.Join(j.StateDir, replica.Dir(j.Epoch)))
-	db.TruncatePageN = math.MaxInt32 // that checkpoint blocks writers for as long as a reader stays; see tendDatabase
-	db.Replica = litestream.NewReplicaWithClient(db, &client{replica: r, epoch: j.Epoch})
-	db.MonitorInterval, db.Replica.MonitorEnabled = 0, false // the primary's uploader takes the place of both timers
-	return db
-}
-
-func (j job) newStore(db *litestream.DB) *litestream.Store {
-	store := litestream.NewStore([]*litestream.DB{db}, litestream.DefaultCompactionLevels)
-	store.SnapshotInterval = SnapshotPeriod(j.Retention)
-	// A restore starts from the snapshot before its target, so that one must be kept too.
-	store.SnapshotRetention = j.Retention + store.SnapshotInterval
-	store.SetL0Retention(0) // see expireIncrements
-	return store
-}
-
-// expireIncrements applies Litestream's retention of level 0, which takes two listings. By itself, it would do so after each compaction.
-func (j job) expireIncrements(ctx context.Context, r *replica.Replica, running *litestream.DB) {
-	const period = litestream.DefaultL0Retention / 2
-	db := j.newDB(r) // it is never opened
-	var last ltx.TXID
-	var uploaded time.Time
-	routine.Every(ctx, period, func() {
-		if txid := running.Replica.Pos().TXID; txid != last {
-			last, uploaded = txid, time.Now()
-		}
-		if time.Since(uploaded) > db.L0Retention+period {
-			return
-		}
-		if err := db.EnforceL0RetentionByTime(ctx); err != nil && ctx.Err() == nil {
-			slog.Warn("cannot delete expired increments", "error", err)
-			uploaded = time.Now()
-		}
-	})
-}
-
-func (s *server) handleSync(w http.ResponseWriter, r *http.Request) {
-	ctx := context.WithoutCancel(r.Context()) // a cancellation could interrupt a checkpoint between two read locks
-	var request syncRequest
-	err := json.NewDecoder(r.Body).Decode(&request)
-	if err == nil {
-		err = s.stage(ctx)
+func (s *Server) Close(id uint64, _ *bool) error {
+	s.mu.Lock()
+	d := s.databases[id]
+	delete(s.databases, id)
+	s.mu.Unlock()
+	if d != nil {
+		d.close()
 	}
-	if err == nil && request.Upload {
-		err = s.db.Replica.Sync(ctx)
-	}
-	reply := syncReply{TXID: uint64(s.db.Replica.Pos().TXID)}
-	if err != nil {
-		reply = syncReply{Error: err.Error(), Refused: errors.Is(err, bucket.ErrDenied) || errors.Is(err, bucket.ErrNoBucket)}
-	}
-	_ = json.NewEncoder(w).Encode(reply) // the primary asks again
+	return nil
 }
 
-// stage copies the new commits to a local file, and checkpoints if that is due.
-func (s *server) stage(ctx context.Context) error {
-	s.staging.Lock()
-	defer s.staging.Unlock()
-	defer s.resets.Release()
-	return s.db.Sync(ctx)
+// levels returns those to which Litestream compacts, with that of the snapshots first.
+func levels(retention time.Duration) []*litestream.CompactionLevel {
+	snapshots := &litestream.CompactionLevel{Level: litestream.SnapshotLevel, Interval: SnapshotPeriod(retention)}
+	return append([]*litestream.CompactionLevel{snapshots}, litestream.DefaultCompactionLevels[1:]...)
 }

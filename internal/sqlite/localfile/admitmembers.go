@@ -33,12 +33,7 @@ func (d *Directory) AdmitMembers(ctx context.Context, catalog plan.Evidence, may
 	if err != nil {
 		return err
 	}
-	for _, entry := range entries {
-		if err := d.withMember(entry, func(m *File) error { return m.admitOrRestore(ctx, entry, catalog, may) }); err != nil {
-			return err
-		}
-	}
-	return nil
+	return d.withMembers(entries, func(e dbfile.Entry, m *File) error { return m.admitOrRestore(ctx, e, catalog, may) })
 }
 
 func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog plan.Evidence, may Leeway) error {

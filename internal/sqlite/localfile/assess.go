@@ -70,19 +70,12 @@ func (d *Directory) followMembers(ctx context.Context, catalog *change) error {
 	for _, e := range entries { // what is at their paths may no longer be a database
 		names = append(names, e.Name)
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		entry := entryNamed(entries, name)
+	return d.withMembers(entriesNamed(entries, slices.Compact(slices.Sorted(slices.Values(names)))), func(entry dbfile.Entry, m *File) error {
 		includes := func(_ context.Context, p replica.Position) (bool, error) { //nolint:unparam // the type is that of Replica.Includes
 			return catalog.commits == plan.InHistory && p == positionOf(entry), nil
 		}
-		err := d.withMember(entry, func(m *File) error {
-			return (&change{File: m, request: catalog.request, includes: includes, id: fmt.Sprint(entry.Epoch)}).run(ctx)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+		return (&change{File: m, request: catalog.request, includes: includes, id: fmt.Sprint(entry.Epoch)}).run(ctx)
+	})
 }
 
 // stoppedComplete reports whether this host's last stop is known to have been reported as lossless.

@@ -42,13 +42,18 @@ type DirectoryCopy struct {
 // ErrRestore marks the failed restore of a directory's database.
 var ErrRestore = errors.New("restore failed")
 
+var errCatalogChanged = errors.New("the catalog was changed by another program")
+
 func NewDirectoryCopy(d *Directory, markUnready func()) *DirectoryCopy {
 	c := &DirectoryCopy{FileCopy: NewFileCopy(d.catalog, markUnready), Directory: d, members: map[string]*FileCopy{}}
-	c.others.Mirror = d.newMirror(c.isMember)
+	c.others.Mirror = d.newMirror(c.hasDatabase)
 	return c
 }
 
 func (c *DirectoryCopy) Advance(ctx context.Context, limit uint64) error {
+	if err := c.FileCopy.CheckFile(ctx, false); err != nil || !c.Usable() {
+		return cmp.Or(err, errCatalogChanged)
+	}
 	if err := c.FileCopy.Advance(ctx, limit); err != nil {
 		return err
 	}
@@ -64,9 +69,13 @@ func (c *DirectoryCopy) Restore(ctx context.Context, database string, p replica.
 
 // each runs f on all databases at once.
 func (c *DirectoryCopy) each(f func(e dbfile.Entry, m *FileCopy) error) error {
+	return c.among(c.entries, f)
+}
+
+func (c *DirectoryCopy) among(entries []dbfile.Entry, f func(e dbfile.Entry, m *FileCopy) error) error {
 	var all errgroup.Group
 	all.SetLimit(parallelFiles)
-	for _, e := range c.entries {
+	for _, e := range entries {
 		if m := c.members[e.Name]; m != nil {
 			all.Go(func() error { return f(e, m) })
 		}
@@ -88,7 +97,7 @@ func (c *DirectoryCopy) readCatalog(ctx context.Context) (err error) {
 		names = append(names, c.managed()...)
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(c.entries, func(e dbfile.Entry) bool { return e.Name == name }) {
+		if dbfile.FindEntry(c.entries, name).Name == "" {
 			if err := c.drop(ctx, name); err != nil {
 				return err
 			}
@@ -131,7 +140,7 @@ func (c *DirectoryCopy) drop(ctx context.Context, name string) error {
 		return err
 	}
 	delete(c.members, name)
-	return m.Dir.Destroy()
+	return c.Forget(name, m.File)
 }
 
 // reached reports whether m has what its entry names. A member's state has the epoch in place of a database ID.
@@ -139,13 +148,26 @@ func reached(e dbfile.Entry, m *FileCopy) bool {
 	return onStream(e, m) && m.Dir.Position.TXID >= e.TXID
 }
 
+// behind returns the entries that their databases have not reached. It reads only memory.
+func (c *DirectoryCopy) behind() (entries []dbfile.Entry) {
+	for _, e := range c.entries {
+		if m := c.members[e.Name]; m != nil && !reached(e, m) {
+			entries = append(entries, e)
+		}
+	}
+	return entries
+}
+
+// Databases returns their number.
+func (c *DirectoryCopy) Databases() int { return len(c.entries) }
+
 func onStream(e dbfile.Entry, m *FileCopy) bool {
-	return m.Usable() && m.Dir.Database == fmt.Sprint(e.Epoch) && m.Dir.Position.Epoch == e.Stream
+	return m.Usable() && m.Dir.Database == strconv.FormatUint(e.Epoch, 10) && m.Dir.Position.Epoch == e.Stream
 }
 
 func (c *DirectoryCopy) follow(ctx context.Context) error {
 	if !c.Usable() {
-		return errors.New("the catalog was changed by another program")
+		return errCatalogChanged
 	}
 	if err := c.readCatalog(ctx); err != nil {
 		return err
@@ -154,7 +176,7 @@ func (c *DirectoryCopy) follow(ctx context.Context) error {
 		return err
 	}
 	c.reportStrays()
-	return c.each(func(e dbfile.Entry, m *FileCopy) error {
+	return c.among(c.behind(), func(e dbfile.Entry, m *FileCopy) error {
 		if err := m.CheckFile(ctx, false); err != nil || reached(e, m) {
 			return err
 		}
@@ -178,11 +200,9 @@ func (c *DirectoryCopy) reportStrays() {
 		return
 	}
 	found := map[string]bool{}
-	for _, name := range layout.DatabasesAmong(c.root, candidates(c.walkAll)) {
+	strangers := slices.DeleteFunc(candidates(c.walkAll), func(name string) bool { return c.members[name] != nil })
+	for _, name := range layout.DatabasesAmong(c.root, strangers) {
 		path := filepath.Join(c.root, name)
-		if c.members[name] != nil {
-			continue
-		}
 		if content, _ := dbfile.ReadContent(path); content != dbfile.Writable { // a copy of a standby has no commits of its own
 			continue
 		}
@@ -263,12 +283,10 @@ func (c *DirectoryCopy) whole() error {
 	if !c.others.hasFiles() {
 		return errors.New("the files beside its databases are not restored yet")
 	}
-	return c.each(func(e dbfile.Entry, m *FileCopy) error {
-		if !reached(e, m) {
-			return fmt.Errorf("%s is not restored yet", m.Path)
-		}
-		return nil
-	})
+	if behind := c.behind(); len(behind) > 0 {
+		return fmt.Errorf("%s is not restored yet", c.members[behind[0].Name].Path)
+	}
+	return nil
 }
 
 func (c *DirectoryCopy) CanLead(ctx context.Context) error {
@@ -314,17 +332,15 @@ func (c *DirectoryCopy) Release() {
 }
 
 // Uploads describes the databases by their names.
-func (c *DirectoryCopy) Uploads() (map[string]commitlog.Upload, error) {
-	if _, err := c.FileCopy.Uploads(); err != nil { // no log has the catalog
+func (c *DirectoryCopy) Uploads() (_ map[string]commitlog.Upload, err error) {
+	if _, err := c.takeUpload(); err != nil { // no log has the catalog
 		return nil, err
 	}
-	all := map[string]commitlog.Upload{}
+	all := make(map[string]commitlog.Upload, len(c.members))
 	for name, m := range c.members {
-		uploads, err := m.Uploads()
-		if err != nil {
+		if all[name], err = m.takeUpload(); err != nil {
 			return nil, err
 		}
-		all[name] = uploads[""]
 	}
 	return all, nil
 }

@@ -1,17 +1,22 @@
 package localfile
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // Directory is the databases under root, and their catalog.
@@ -38,8 +43,8 @@ func (d *Directory) Create() (undo func()) {
 	}
 }
 
-// isManaged reports whether a database has been a member here, in either role.
-func (d *Directory) isManaged(name string) bool {
+// IsManaged reports whether a database has been a member here, in either role.
+func (d *Directory) IsManaged(name string) bool {
 	return layout.Exists(layout.MemberState(d.root, name) + layout.StateSuffix)
 }
 
@@ -48,7 +53,7 @@ func (d *Directory) managed() []string {
 	if d == nil {
 		return nil
 	}
-	return slices.DeleteFunc(d.databases(), func(name string) bool { return !d.isManaged(name) })
+	return slices.DeleteFunc(d.databases(), func(name string) bool { return !d.IsManaged(name) })
 }
 
 // sealable adds the new databases that a primary would replicate, and so unseal. d may be nil.
@@ -56,7 +61,7 @@ func (d *Directory) sealable() []string {
 	if d == nil {
 		return nil
 	}
-	names := slices.DeleteFunc(d.databases(), func(name string) bool { return !layout.Replicable(name) })
+	names := d.databases()
 	if len(names) > layout.MaxMembers {
 		return d.managed()
 	}
@@ -77,11 +82,34 @@ func (d *Directory) OpenMember(name string, epoch uint64) (m *File, err error) {
 	if err := os.MkdirAll(filepath.Dir(layout.MemberState(d.root, name)), 0o700); err != nil {
 		return nil, err
 	}
+	if err := d.recordName(name); err != nil {
+		return nil, fmt.Errorf("record the name of %s: %w", m.Path, err)
+	}
 	if m.Dir, err = statedir.Lock(layout.MemberState(d.root, name)); errors.Is(err, statedir.ErrDamaged) { // it describes only a copy
 		_ = statedir.RemoveDir(layout.MemberState(d.root, name))
 		m.Dir, err = statedir.Lock(layout.MemberState(d.root, name))
 	}
 	return m, err
+}
+
+// recordName lets later runs find a database that is not named like one.
+func (d *Directory) recordName(name string) error {
+	record := layout.NameRecord(d.root, name)
+	if layout.NamesDatabase(name) || layout.Exists(record) {
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(record), 0o700); err != nil {
+		return err
+	}
+	return atomicfile.Write(record, []byte(name), 0o600)
+}
+
+// Forget deletes the state of a member that no longer exists, and releases its lock.
+func (d *Directory) Forget(name string, m *File) error {
+	if err := m.Dir.Destroy(); err != nil {
+		return err
+	}
+	return removeIfPresent(layout.NameRecord(d.root, name))
 }
 
 // UseEpoch points a database at the streams of an epoch.
@@ -101,10 +129,16 @@ func positionOf(e dbfile.Entry) replica.Position {
 
 // entryNamed returns an entry with only the name if there is none.
 func entryNamed(entries []dbfile.Entry, name string) dbfile.Entry {
-	if i := slices.IndexFunc(entries, func(e dbfile.Entry) bool { return e.Name == name }); i >= 0 {
-		return entries[i]
+	e := dbfile.FindEntry(entries, name)
+	e.Name = name
+	return e
+}
+
+func entriesNamed(entries []dbfile.Entry, names []string) (named []dbfile.Entry) {
+	for _, name := range names {
+		named = append(named, entryNamed(entries, name))
 	}
-	return dbfile.Entry{Name: name}
+	return named
 }
 
 func (d *Directory) entries(ctx context.Context) ([]dbfile.Entry, error) {
@@ -127,4 +161,19 @@ func (d *Directory) withMember(e dbfile.Entry, f func(m *File) error) error {
 	}
 	defer m.Dir.Close()
 	return f(m)
+}
+
+// withMembers runs f on the files of all entries, several at once, and returns the first failure in their order.
+func (d *Directory) withMembers(entries []dbfile.Entry, f func(e dbfile.Entry, m *File) error) error {
+	failures := make([]error, len(entries))
+	var all errgroup.Group
+	all.SetLimit(parallelFiles)
+	for i, e := range entries {
+		all.Go(func() error {
+			failures[i] = d.withMember(e, func(m *File) error { return f(e, m) })
+			return nil
+		})
+	}
+	_ = all.Wait()
+	return cmp.Or(failures...)
 }

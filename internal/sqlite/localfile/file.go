@@ -36,8 +36,8 @@ type File struct {
 	owner *Owner
 }
 
-func (d *File) isMember() bool  { return d != d.owner.File }
-func (d *File) isCatalog() bool { return !d.isMember() && d.owner.Directory != nil }
+func (d *File) isInCatalog() bool { return d != d.owner.File }
+func (d *File) isCatalog() bool   { return !d.isInCatalog() && d.owner.Directory != nil }
 
 // RequireEqual compares the file with a restore of p.
 func (d *File) RequireEqual(ctx context.Context, p replica.Point) error {
@@ -124,7 +124,7 @@ func (d *File) install(file string) error {
 	if err := dbfile.RestoreMode(file); err != nil {
 		return fmt.Errorf("set the mode of %s: %w", d.Path, err)
 	}
-	if d.isMember() {
+	if d.isInCatalog() {
 		if err := os.MkdirAll(filepath.Dir(d.Path), 0o777); err != nil {
 			return err
 		}

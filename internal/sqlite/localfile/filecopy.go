@@ -27,7 +27,7 @@ type FileCopy struct {
 	readerCheck time.Time
 	readerErr   error
 
-	upload commitlog.Upload // its At, Since and Changed
+	upload commitlog.Upload // its Sum is nil after each change
 
 	replayed      []uint32 // the pages that a promotion has changed
 	needsSnapshot bool     // they are too many for a base
@@ -74,17 +74,26 @@ func (c *FileCopy) stampBase(at replica.Base) *Base {
 	return &Base{Base: at, Stamp: stamp, Changed: c.replayed}
 }
 
-// Uploads describes the file by the name "". Each call begins a new list of changed pages.
 func (c *FileCopy) Uploads() (map[string]commitlog.Upload, error) {
-	u := c.upload
-	c.upload = commitlog.Upload{At: u.At, Since: u.At}
-	if !c.Usable() {
-		return nil, nil
-	}
-	var err error
-	u.Pages, u.Sum, err = c.file.PageSums()
+	u, err := c.takeUpload()
 	return map[string]commitlog.Upload{"": u}, err
 }
+
+// takeUpload reads the file only if that has changed.
+func (c *FileCopy) takeUpload() (u commitlog.Upload, err error) {
+	if c.Usable() && c.upload.Sum == nil {
+		c.upload.Pages, c.upload.Sum, err = c.file.PageSums()
+	}
+	u = c.upload
+	c.upload.Since, c.upload.Changed = u.At, nil
+	if !c.Usable() {
+		return commitlog.Upload{}, nil
+	}
+	return u, err
+}
+
+// Databases returns their number.
+func (c *FileCopy) Databases() int { return 1 }
 
 // Enter moves a file that is at the base of an epoch into that epoch.
 func (c *FileCopy) Enter(epoch uint64) error {
@@ -124,7 +133,7 @@ func (c *FileCopy) CheckReaders() error {
 func (c *FileCopy) Close() {
 	if c.file != nil {
 		c.file.Close()
-		c.file = nil
+		c.file, c.upload.Sum = nil, nil
 	}
 }
 
@@ -206,6 +215,7 @@ func (c *FileCopy) update(next statedir.State, change func() error) error {
 	if err := c.setUpdating(true); err != nil {
 		return err
 	}
+	c.upload.Sum = nil
 	if err := change(); errors.Is(err, dbfile.ErrLocked) || errors.Is(err, dbfile.ErrWritable) {
 		return errors.Join(err, c.setUpdating(c.torn))
 	} else if err != nil {

@@ -34,10 +34,10 @@ func (o *Owner) Objects() filetree.Objects {
 	return filetree.Objects{Small: o.Replica.Bucket, Large: o.Replica.Patient()}
 }
 
-func (d *Directory) newMirror(isMember func(name string) bool) *filetree.Mirror {
+func (d *Directory) newMirror(isDatabase func(name string) bool) *filetree.Mirror {
 	o := d.catalog.owner
 	return &filetree.Mirror{
-		Root: d.root, Objects: o.Objects(), Exclude: o.Exclude, Log: o.Log, Journal: filetree.Journal{}, IsMember: isMember, Report: o.ReportOwnFile,
+		Root: d.root, Objects: o.Objects(), Exclude: o.Exclude, Log: o.Log, Journal: filetree.Journal{}, IsMember: isDatabase, Report: o.ReportOwnFile,
 	}
 }
 
@@ -150,10 +150,10 @@ type RestoredOthers struct {
 
 // restoreOthers restores the files of a restored catalog, for databases that were restored to other times than it names.
 func (o *Owner) restoreOthers(ctx context.Context, catalog string, databases []RestoredFile) (r RestoredOthers, err error) {
-	isMember := func(name string) bool {
+	isDatabase := func(name string) bool {
 		return slices.ContainsFunc(databases, func(f RestoredFile) bool { return f.Name == name })
 	}
-	m := o.Directory.newMirror(isMember)
+	m := o.Directory.newMirror(isDatabase)
 	m.Report = func(path string) { r.Kept = append(r.Kept, path) }
 	if err := readJournalInto(ctx, m.Journal, catalog); err != nil {
 		return r, err
@@ -224,7 +224,7 @@ func (o *Owner) alignJournal(ctx context.Context, j filetree.Journal, databases 
 	return err
 }
 
-// isMember reports whether a database has this name here, or is about to.
-func (c *DirectoryCopy) isMember(name string) bool {
-	return c.members[name] != nil || layout.MayBeMember(name) && c.isManaged(name)
+// hasDatabase reports whether a database has this name here, or is about to.
+func (c *DirectoryCopy) hasDatabase(name string) bool {
+	return c.members[name] != nil || layout.NamesDatabase(name) && c.IsManaged(name)
 }

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -88,19 +86,14 @@ func (o *Owner) CarryOutAll(ctx context.Context, r plan.Request) error {
 		return nil
 	}
 	defer o.releaseWrites()
-	names := o.Directory.sealable()
-	failures := make([]error, len(names))
-	var members errgroup.Group
-	members.SetLimit(parallelFiles)
-	for i, name := range names {
-		members.Go(func() error {
-			failures[i] = o.Directory.withMember(dbfile.Entry{Name: name}, func(m *File) error { return m.CarryOut(ctx, r) })
-			return nil
-		})
-	}
-	_ = members.Wait()
-	err := o.CarryOut(ctx, r) // the others are sealed although one has failed
-	return errors.Join(append(failures, err)...)
+	members := o.Directory.CarryOut(ctx, r)
+	catalog := o.CarryOut(ctx, r) // it is sealed although a database has failed
+	return errors.Join(members, catalog)
+}
+
+// CarryOut takes each database but the catalog through the plan. d may be nil.
+func (d *Directory) CarryOut(ctx context.Context, r plan.Request) error {
+	return d.withMembers(entriesNamed(nil, d.sealable()), func(_ dbfile.Entry, m *File) error { return m.CarryOut(ctx, r) })
 }
 
 // LockWrites keeps other programs from committing to a database until a Stop seals it. db is the primary's connection.
@@ -130,22 +123,17 @@ func (o *Owner) SealedEnd(ctx context.Context) (replica.Position, bool) {
 	if err != nil {
 		return end, false
 	}
-	for _, name := range o.Directory.databases() {
-		entry := entryNamed(entries, name)
-		if entry.TXID == 0 {
-			return end, false
-		}
-		var equal bool
-		_ = o.Directory.withMember(entry, func(m *File) error { // after an error, equal is false
-			at, known := m.recordedEnd()
-			equal = known && at == positionOf(entry)
-			return nil
-		})
-		if !equal {
-			return end, false
-		}
+	present := entriesNamed(entries, o.Directory.databases())
+	if slices.ContainsFunc(present, func(e dbfile.Entry) bool { return e.TXID == 0 }) {
+		return end, false
 	}
-	return end, true
+	err = o.Directory.withMembers(present, func(e dbfile.Entry, m *File) error {
+		if at, known := m.recordedEnd(); !known || at != positionOf(e) {
+			return ErrStale
+		}
+		return nil
+	})
+	return end, err == nil
 }
 
 // HasWriter reports whether another program has one of the files open for writing. None may be open in this process.

@@ -184,7 +184,7 @@ func (o *Owner) RecoveredEnd(name string) dbfile.WALPosition {
 func (o *Owner) FlushWALs() error {
 	failures := []error{dbfile.FlushWAL(o.Path)}
 	if o.Directory != nil {
-		for _, name := range candidates(o.Directory.walk) {
+		for _, name := range o.Directory.candidates() {
 			failures = append(failures, dbfile.FlushWAL(filepath.Join(o.Home, name)))
 		}
 	}

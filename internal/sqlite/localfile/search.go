@@ -79,4 +79,8 @@ func candidates(walk func(func(string, fs.DirEntry))) (names []string) {
 }
 
 // databases returns the names of the databases. None of them may be open in this process.
-func (d *Directory) databases() []string { return layout.DatabasesAmong(d.root, candidates(d.walk)) }
+func (d *Directory) databases() []string { return layout.DatabasesAmong(d.root, d.candidates()) }
+
+func (d *Directory) candidates() []string {
+	return slices.Compact(slices.Sorted(slices.Values(append(candidates(d.walk), layout.Adopted(d.root)...))))
+}

@@ -67,7 +67,7 @@ func (d *File) UpdateStamp(db *dbfile.DB) {
 // EmptyWALs leaves each file of a cleanly stopped primary complete by itself, as SQLite does.
 // After any other stop, the WAL is the proof that the file is newer than the replica.
 func (o *Owner) EmptyWALs() {
-	empty := func(d *File) error {
+	empty := func(_ dbfile.Entry, d *File) error {
 		file, end, err := dbfile.EmptyWAL(d.Path)
 		if err != nil {
 			d.Log.Info("cannot empty the checkpointed WAL", "path", d.Shown, "error", err)
@@ -76,8 +76,6 @@ func (o *Owner) EmptyWALs() {
 		d.saveStamp(StampRecord{File: file, Stopped: true, WAL: end, Changed: changeTime(d.Path), EmptyWAL: wal})
 		return nil
 	}
-	_ = empty(o.File)
-	for _, name := range o.Directory.managed() {
-		_ = o.Directory.withMember(dbfile.Entry{Name: name}, empty) // otherwise it keeps its WAL
-	}
+	_ = empty(dbfile.Entry{}, o.File)
+	_ = o.Directory.withMembers(entriesNamed(nil, o.Directory.managed()), empty) // otherwise one keeps its WAL
 }

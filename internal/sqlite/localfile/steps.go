@@ -67,7 +67,7 @@ func (c *change) observe() (f plan.File, err error) {
 		return f, err
 	}
 	header, _ := dbfile.ReadHeader(c.Path) // a file without one is no database
-	isNew := c.isMember() && c.Dir.LastEpoch() == 0
+	isNew := c.isInCatalog() && c.Dir.LastEpoch() == 0
 	isCopy := header.Copied && layout.FileSize(c.Path+"-wal") == 0 // until its first checkpoint, a primary's own file has that header too
 	f.Backup = !isNew && (header.Rollback || isCopy)
 	f.Vouched = c.Dir.Updating || layout.Exists(c.Dir.Path(statedir.EndFile))

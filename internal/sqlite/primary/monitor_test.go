@@ -1,8 +1,6 @@
 package primary
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"log/slog"
 	"os"
@@ -11,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/superfly/ltx"
-
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
@@ -20,9 +16,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/litestream"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 )
 
@@ -45,26 +42,31 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	check(t, err)
 	defer n.Dir.Close()
 	n.Disk = host.LocalDisk{Host: n}
-	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(func() failover.Instant { return 0 }, 0)} // a slow machine must not end it
+	p := newPrimary(n)
+	p.Lease = child.NewLease(func() failover.Instant { return 0 }, 0) // a slow machine must not end it
 	p.sender = p.newSender(n.FenceAfter)
 	p.keeper = &failover.Keeper{Replica: r, Clock: n.Clock, Lease: n.FenceAfter, Holder: p.Lease}
 	p.writer, err = p.openWriter(t.Context())
 	check(t, err)
-	check(t, syscall.Mkfifo(n.Path+"-shm", 0o600))
+	p.local.Litestream = mute{}
 	e, err := r.Claim(t.Context(), replica.History{}, "", n.Dir.Owner)
 	check(t, err)
-	_, err = p.keeper.Enter(t.Context(), e, false, func() replica.Heartbeat { return replica.Heartbeat{} })
+	check(t, p.writer.Prepare(t.Context(), replicator.Entry{Epoch: e, TXID: 1}))
+	p.writer.Enter()
+	check(t, syscall.Mkfifo(n.Path+"-shm", 0o600))
+	_, err = p.keeper.Enter(t.Context(), e, func() replica.Heartbeat { return replica.Heartbeat{} })
 	check(t, err)
 
 	p.sender.Start(nil)
-	m := newMonitor(p, e, 0, nil)
-	stop := routine.Background(context.Background(), m.run)
+	m := p.newMonitor(e)
+	_, err = p.startMonitor(m)
+	check(t, err)
 	defer func() {
 		fifo, err := os.OpenFile(n.Path+"-shm", os.O_RDWR, 0)
 		check(t, errors.Join(err, os.Remove(n.Path+"-shm")))
-		stop()
-		eventually(t, "the blocked check ends", func() bool { return !errors.Is(p.writer.Check(m), host.ErrDiskHung) })
-		p.writer.Close()
+		m.stop()
+		eventually(t, "the blocked check ends", func() bool { return !errors.Is(p.writer.Check(), host.ErrDiskHung) })
+		p.writer.Close(0)
 		_ = fifo.Close()
 	}()
 	first := p.Lease.Terms().Until
@@ -74,8 +76,8 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 		return (&health.Health{Alarms: beat.Alarms}).Has(alarm.SQLiteLag)
 	})
 
-	m.checks.Expire()
-	if err := p.writer.Check(m); faultOf(err) != failover.CannotCommit {
+	p.local.ExpireCheck()
+	if err := p.writer.Check(); replicator.FaultOf(err) != failover.CannotCommit {
 		t.Fatalf("a disk that hangs is not found: %v", err)
 	}
 	m.update(func() { m.state = replica.Stopping })
@@ -85,26 +87,27 @@ func TestRenewalsOutlastBlockedReads(t *testing.T) {
 	}
 }
 
-// An upload of the killed Litestream may arrive after the next epoch's parent was fixed.
-func TestUploadsDoNotCountDuringAChangeOfEpoch(t *testing.T) {
-	r, err := replica.Open(t.Context(), bucket.Options{URL: "file://" + t.TempDir()})
-	check(t, err)
-	var upload bytes.Buffer
-	enc, err := ltx.NewEncoder(&upload)
-	check(t, err)
-	check(t, enc.EncodeHeader(ltx.Header{Version: ltx.Version, Flags: ltx.HeaderFlagNoChecksum, PageSize: 4096, Commit: 1, MinTXID: 2, MaxTXID: 2}))
-	check(t, enc.EncodePage(ltx.PageHeader{Pgno: 1}, make([]byte, 4096)))
-	check(t, enc.Close())
-	check(t, r.Put(t.Context(), r.Increment(replica.Position{Epoch: 1, TXID: 2}).Key, &upload))
+// mute stands for a Litestream that hangs in the same read.
+type mute struct{}
 
-	for leaving, want := range map[bool]uint64{false: 2, true: 1} {
-		n := &host.Host{Owner: &localfile.Owner{File: &localfile.File{Replica: r}}}
-		p := &Primary{Host: n, File: n.File, keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock, 0)}
-		m := newMonitor(p, &replica.Epoch{Number: 1}, 1, nil)
-		m.uploading = true
-		p.leaving.Store(leaving)
-		if confirmed := m.verifyNext(t.Context()); m.txid != want || confirmed == leaving {
-			t.Errorf("leaving=%t: confirmed=%t, and replicated through transaction %d, want %d", leaving, confirmed, m.txid, want)
+func (m mute) Open(litestream.Spec) (litestream.Instance, error) { return m, nil }
+func (mute) Stop(time.Duration)                                  {}
+func (mute) Sync(bool) (uint64, error)                           { return 0, litestream.ErrNoAnswer }
+func (mute) Close()                                              {}
+func (mute) Done() <-chan struct{}                               { return nil }
+func (mute) PID() int                                            { return os.Getpid() }
+
+// Each fault begins at start. The alarm must leave time for the heartbeat that carries it to `status`.
+func TestBucketAlarmWithinTenSeconds(t *testing.T) {
+	start := time.Unix(1000, 0)
+	for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
+		now := start.Add(after)
+		for name, c := range map[string]contact{"reads fail": {confirmed: start, announced: now}, "writes fail": {confirmed: now, announced: start}} {
+			m := (&Primary{host: &host.Host{}, keeper: &failover.Keeper{}}).newMonitor(&replica.Epoch{})
+			m.contact = c
+			if err := m.outage(child.Pause{}, now); (err != nil) != want {
+				t.Errorf("%s, after %s: %v", name, after, err)
+			}
 		}
 	}
 }

@@ -3,211 +3,186 @@ package primary
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guest"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
+
+// reserveInodes is how many files a directory may need to create on a full disk.
+const reserveInodes = 256
 
 // RunAdmitted runs the primary on a file that was admitted with e. If txid is not 0, the current
 // epoch is this host's and may resume after that upload. Otherwise the file begins a new one.
-func RunAdmitted(ctx context.Context, n *host.Host, h replica.History, e plan.Evidence, txid uint64) error {
-	p := newPrimary(n)
+func RunAdmitted(ctx context.Context, h *host.Host, history replica.History, e plan.Evidence, txid uint64) role.Outcome {
+	p := newPrimary(h)
 	defer p.close()
+	if err := h.Disk.FlushWALs(); err != nil { // the standby is about to be given up
+		return role.Fail(fmt.Errorf("flush the last commits: %w", err))
+	}
 	// A delayed heartbeat of the last run must not understate how long the application may run.
 	lease := cmp.Or(replica.Seconds(e.Beat.UsualLease), e.Beat.Lease())
-	if err := n.Disk.FlushWALs(); err != nil { // the standby is about to be given up
-		return fmt.Errorf("flush the last commits: %w", err)
+	if txid == 0 || lease > 0 && lease < p.keeper.Lease {
+		return p.runNewEpoch(ctx, history, e)
 	}
-	if txid > 0 && (lease == 0 || lease >= p.keeper.Lease) {
-		t := Tenure{Epoch: h.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits, Alone: e.Beat.Alone() && n.Dir.ShortLease != h.Current.Number}
-		if t.Alone && !p.mayBeAlone() {
-			p.noteShortLease(t.Epoch)
+	t := Tenure{Epoch: history.Current, txid: txid, previous: e.Beat, Exits: e.Beat.Exits}
+	h.Replica.ContinueAfter(t.Epoch.Number, t.previous)
+	// A file that a standby may take for complete stays as it is until no other host can take over without waiting for this one.
+	if mayBeTaken := e.Sealed || t.previous.Complete && !t.previous.LeftWritable; mayBeTaken {
+		if o := p.announce(ctx, t); o.Event != role.Done {
+			p.yielding = o.Event == role.Fenced
+			return o
 		}
-		t, resumes, err := p.tryResuming(ctx, t, e.Sealed)
-		if err != nil {
-			return err
-		}
-		if resumes || p.postponeUploads() {
-			return p.run(ctx, t)
-		}
+		t.announced, t.previous.Sealed = true, false
 	}
-	return p.runNewEpoch(ctx, h, e)
-}
-
-// startsBesideWriter reports whether the application should start although another program's transaction
-// holds up a snapshot. It can read meanwhile. With automatic failover, a standby takes over instead.
-func (p *Primary) startsBesideWriter() bool { return p.Exec != "" && !p.Automatic }
-
-// postponeUploads reports whether the run begins as one whose Litestream waits for a write transaction
-// to end. The old epoch then gets heartbeats, but no upload, until a new one replaces it.
-func (p *Primary) postponeUploads() bool {
-	if !p.startsBesideWriter() || !errors.Is(p.writer.PrepareWrites(), dbfile.ErrLocked) {
-		return false
+	if err := p.open(ctx, e.Sealed); err != nil {
+		return role.Fail(err)
 	}
-	if _, err := p.DB.Marker(); err != nil { // the heartbeats need its revision
-		return false
+	if p.writer.CanResume(t.Epoch, txid) {
+		return p.run(ctx, t)
 	}
-	p.postponed = true
-	p.leaving.Store(true)
-	return true
-}
-
-// awaitWriter takes the place of Litestream's launch in a run whose uploads are postponed.
-func (p *Primary) awaitWriter() {
-	p.Log.Warn("uploads begin when another program's write transaction ends", "path", p.Shown)
-	p.monitor.update(func() { p.monitor.locked = true })
-	p.retry = time.After(restartDelay)
-}
-
-// beginPostponed is the last attempt of a primary that stops while its uploads are postponed.
-func (p *Primary) beginPostponed() error {
-	if !p.postponed {
-		return nil
-	}
-	if err := p.restartLitestream(); err != nil {
-		return fmt.Errorf("uploads have not begun: %w", err)
-	}
-	return nil
+	return p.runNewEpoch(ctx, history, e)
 }
 
 // RunPromoted runs the primary on a standby's file, whose epoch has started.
-func RunPromoted(ctx context.Context, n *host.Host, t Tenure) error {
-	p := newPrimary(n)
-	defer p.close()
-	p.hosts.expected = true
-	if err := p.open(ctx, true); err != nil {
-		return err
+func RunPromoted(ctx context.Context, h *host.Host, t Tenure) (o role.Outcome) {
+	if t.Ended != nil {
+		defer func() { t.Ended(o.Err) }()
 	}
-	if err := p.writer.PrepareWrites(); err != nil {
-		return err
+	p := newPrimary(h)
+	defer p.close()
+	if err := p.openForWrites(ctx, true); err != nil {
+		return role.Fail(err)
 	}
 	return p.run(ctx, t)
 }
 
-// tryResuming opens the file, and reports whether Litestream can continue t's epoch in it.
-// A file that a standby may take for complete stays as it is until no other host can take over without waiting for this one.
-func (p *Primary) tryResuming(ctx context.Context, t Tenure, sealed bool) (_ Tenure, resumes bool, err error) {
-	p.Replica.ContinueAfter(t.Epoch.Number, t.previous)
-	if sealed || t.previous.Complete && !t.previous.LeftWritable { // an earlier release stops so without a seal
-		if err := p.announce(ctx, t); err != nil {
-			_, p.yielding = errors.AsType[*FencedError](err)
-			return t, false, err
-		}
-		t.announced, t.previous.Sealed = true, false
-	}
-	if err := p.open(ctx, sealed); err != nil {
-		return t, false, err
-	}
-	return t, p.writer.PinWAL(t.Epoch, t.txid, func() {}), nil
-}
-
 // runNewEpoch runs the primary in a new epoch that begins with a snapshot of the admitted file.
-func (p *Primary) runNewEpoch(ctx context.Context, h replica.History, e plan.Evidence) error {
-	prepare := func() error {
-		if err := p.open(ctx, e.Sealed); err != nil {
-			return err
-		}
-		return p.writer.PrepareWrites()
-	}
+func (p *Primary) runNewEpoch(ctx context.Context, history replica.History, e plan.Evidence) role.Outcome {
 	if !e.Sealed { // an epoch can resume beside a console's transaction, but not begin
-		if err := prepare(); err != nil {
-			return err
+		if err := p.openForWrites(ctx, false); err != nil {
+			return role.Fail(err)
 		}
 	}
-	epoch, err := p.NextEpoch(ctx, h, e.Marker.Database, &e)
+	epoch, err := p.host.NextEpoch(ctx, history, e.Marker.Database, &e)
 	if err != nil {
-		return err
+		return role.Fail(err)
 	}
 	if e.Sealed {
-		if err := prepare(); err != nil {
-			return err
+		if err := p.openForWrites(ctx, true); err != nil {
+			return role.Fail(err)
 		}
 	}
-	first := h.Current == nil || h.Current.Number == 0
-	return p.run(ctx, Tenure{Epoch: epoch, Exits: e.Beat.Exits, Alone: first || e.Beat.Alone()})
+	return p.run(ctx, Tenure{Epoch: epoch, Exits: e.Beat.Exits})
 }
 
 // newPrimary returns a primary that has not opened its file.
-func newPrimary(n *host.Host) *Primary {
+func newPrimary(h *host.Host) *Primary {
 	var maxPause time.Duration
-	if n.Automatic { // the other commands exit at the end of the lease
+	if h.Automatic { // the other commands exit at the end of the lease
 		maxPause = MaxPause
 	}
-	p := &Primary{Host: n, File: n.File, Lease: child.NewLease(n.Clock, maxPause), reloads: make(chan chan<- restart)}
-	p.replaceEpoch, p.guests = p.changeEpoch, guest.NewGuests(n.Dir, p.Lease, n.Log)
-	lease := max(n.FenceAfter, n.Stretched)
-	p.sender, p.bypasses = p.newSender(lease), make(chan bypass.Commit, bypassBacklog)
-	p.keeper = &failover.Keeper{Replica: n.Replica, Clock: n.Clock, Lease: lease, Holder: p.sender}
+	p := &Primary{host: h, Lease: child.NewLease(h.Clock, maxPause), renewNow: routine.NewSignal()}
+	p.app.reloads, p.guests = make(chan chan<- restart), guest.NewGuests(h.Dir, p.Lease, h.Log)
+	lease := max(h.FenceAfter, h.Stretched)
+	p.sender = p.newSender(lease)
+	p.keeper = &failover.Keeper{Replica: h.Replica, Clock: h.Clock, Lease: lease, Holder: p.sender}
+	p.solitude.changed = routine.NewSignal()
+	if h.IsLone() {
+		p.solitude.isLone, p.solitude.isRecorded = true, true
+		p.keeper.GoAlone()
+	} else {
+		h.ForgetSolitude() // a record for another URL, or from before --fence-after was given
+	}
 	return p
 }
 
 // open saves the role, unseals the file and opens it, unless that is done. If the file was sealed, close seals it again after a failed start.
-func (p *Primary) open(ctx context.Context, sealed bool) error {
+func (p *Primary) open(ctx context.Context, sealed bool) (err error) {
+	h := p.host
 	if p.writer != nil {
 		return nil
 	}
-	p.StoppedCleanly, p.yielding = false, sealed
-	if err := p.SavePrimary(p.Dir.Closing, p.Dir.SealAtStart); err != nil {
+	h.StoppedCleanly, p.yielding = false, sealed
+	if err := h.SavePrimary(h.Dir.Closing, h.Dir.SealAtStart); err != nil {
 		return err
 	}
-	if err := p.Disk.CarryOut(ctx, plan.Request{Event: plan.Lead}); err != nil {
+	if err := h.Disk.CarryOut(ctx, plan.Request{Event: plan.Lead}); err != nil {
 		return err
 	}
-	w, err := p.openWriter(ctx)
-	if err == nil {
-		p.writer = w
-	}
+	p.writer, err = p.openWriter(ctx)
 	return err
+}
+
+func (p *Primary) openForWrites(ctx context.Context, sealed bool) error {
+	if err := p.open(ctx, sealed); err != nil {
+		return err
+	}
+	return p.writer.PrepareWrites()
+}
+
+// reserveSpace keeps enough for a handover on a full disk.
+func (p *Primary) reserveSpace() {
+	var files uint64
+	if p.host.Directory != nil { // each database needs some
+		files = reserveInodes
+	}
+	p.host.Dir.Reserve(files)
 }
 
 // close closes the files, and seals them if the run has ended without a shutDown.
 func (p *Primary) close() {
+	p.Lease.End()
 	p.sender.Close()
-	p.tree.Close()
 	if p.writer != nil {
-		p.writer.Close()
+		p.writer.Close(0)
 	}
-	p.capture.Close()
-	for _, l := range p.writeLocks {
-		l.Close()
+	if p.local != nil {
+		p.local.release()
 	}
 	if p.yielding {
-		p.Yield(p.watched)
+		p.host.Yield(p.watched)
 	}
 }
 
-// announce sends the first heartbeat of an epoch that resumes, before its file is open. It fails if another host has a claim.
-func (p *Primary) announce(ctx context.Context, t Tenure) error {
-	last, timing := t.previous, p.leaseTiming()
-	next, err := p.firstHeartbeat(ctx, t, func() replica.Heartbeat {
+// announce sends the first heartbeat of an epoch that resumes, before its file is open. It ends the step if another host has a claim.
+func (p *Primary) announce(ctx context.Context, t Tenure) role.Outcome {
+	h, last, timing := p.host, t.previous, p.leaseTiming()
+	next, err := p.firstHeartbeat(ctx, t.Epoch, func() replica.Heartbeat {
 		return replica.Heartbeat{
-			State: replica.Running, Entering: true, Supervised: p.Exec != "", Automatic: p.Automatic, Unanswered: p.HealthURL != "",
+			State: replica.Running, Entering: true, Supervised: h.Exec != "", Automatic: h.Automatic, Unanswered: h.HealthURL != "",
 			TXID: last.TXID, Revision: last.Revision, Checkpoint: last.Checkpoint, Verified: last.Verified, Streams: last.Streams,
 			NeedsBase: last.NeedsBase, Exits: last.Exits, Link: p.describeLink(),
-			Period: timing.Heartbeat.Seconds(), Poll: timing.Poll.Seconds(), StopTimeout: p.StopTimeout.Seconds(),
+			Period: timing.Heartbeat.Seconds(), Poll: timing.Poll.Seconds(), StopTimeout: h.StopTimeout.Seconds(),
 		}
 	})
 	if err != nil || next == nil {
-		return err
+		return role.Fail(err)
 	}
 	if last.State == replica.Stopped { // it still holds, so nobody needs to wait
-		_ = p.writeLastHeartbeat(t.Epoch, last, p.Dir.SealAtStart)
+		_ = p.writeLastHeartbeat(t.Epoch, last, h.Dir.SealAtStart)
 	}
-	return &FencedError{Next: next, Refusal: p.SupersededBy(next)}
+	return p.fencedBy(next)
+}
+
+// firstHeartbeat stores that there is no standby, writes the run's first heartbeat, and returns another host's claim if there is one.
+func (p *Primary) firstHeartbeat(ctx context.Context, e *replica.Epoch, report func() replica.Heartbeat) (*replica.Epoch, error) {
+	if err := p.sender.Reset(ctx); err != nil {
+		return nil, err
+	}
+	return p.keeper.Enter(ctx, e, report)
 }
 
 // leaseTiming is the timing for the lease in force.
 func (p *Primary) leaseTiming() host.Timing {
-	settings := p.Settings
+	settings := p.host.Settings
 	settings.FenceAfter = p.keeper.Lease
 	return settings.Timing()
 }

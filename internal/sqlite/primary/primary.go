@@ -1,37 +1,29 @@
-// Package primary runs a host's application and Litestream under a lease, verifies each upload, and stops without losing a commit.
+// Package primary owns a host's lease, its heartbeats and its application, and stops without losing a commit.
+// Package replicator gets the databases into the bucket.
 package primary
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/alarm"
-	"github.com/holdfast-db/holdfast/internal/sqlite/application"
-	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
-	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
-	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
-	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guest"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 )
 
 const (
-	fenceGrace   = time.Second      // from SIGTERM to SIGKILL when another primary already accepts writes
-	flushTimeout = 30 * time.Second // without progress of the last upload
-	flushLimit   = time.Hour
-	restartDelay = time.Second
+	poll       = 50 * time.Millisecond // of a wait for a condition
+	fenceGrace = time.Second           // from SIGTERM to SIGKILL when another primary already accepts writes
 
 	// After a planned handover, an application that fails within the probation gives the database back.
 	// The promotion is reported once it has survived the first part. Both count from its first answer to --health-url.
@@ -41,346 +33,237 @@ const (
 
 var ErrApplication = errors.New("the application failed")
 
-// FencedError means that a claim stopped the primary. That promotion may still fail.
-type FencedError struct {
-	Next    *replica.Epoch
-	Refusal error
-}
-
-func (f *FencedError) Error() string { return f.Refusal.Error() }
-func (f *FencedError) Unwrap() error { return f.Refusal }
-
-// Primary supervises Litestream and the application.
+// Primary is one run of a host in that role.
 type Primary struct {
-	*host.Host
-	*localfile.File // the host's own, or a member's
-	writer          Writer
-	DB              *dbfile.DB
-	checkpointed    int64 // the file's revision without its WAL, at the start
-	wasLocked       bool  // the last run ended with the alarm about the write lock
-	app             *child.Process
-	service         application.Health
-	guests          *guest.Guests
-	writeLocks      []*dbfile.WriteLock // of a handover to a guest
-	monitor         *Monitor
-	keeper          *failover.Keeper
-	Lease           *child.Lease
-	sender          *shipping.Sender
-	capture         *capture.Files    // nil without a stream
-	tree            *filetree.Tracker // nil for a single file
-	moves           moves
-	classifier      *classifier        // likewise
-	bypasses        chan bypass.Commit // that the application may have made
-	hosts           hostWatch
-	replaceEpoch    func() error // while the application keeps running
-	change          epochChange  // that is under way
-	renewed         time.Time    // when renewEpoch last tried one
+	host     *host.Host
+	Lease    *child.Lease
+	keeper   *failover.Keeper
+	sender   *shipping.Sender
+	requests routine.Requests
+	monitor  atomic.Pointer[monitor] // of the current epoch; only the main loop replaces it
+	hosts    hostWatch
+	solitude solitude
 
-	current  atomic.Pointer[Monitor] // monitor, for other goroutines
-	reloads  chan chan<- restart
-	reloaded bool             // the application was restarted in this run
-	failures int              // of the application in a row, each soon after its start
-	respawn  <-chan time.Time // for starting it after it has failed
+	writer Writer          // nil until the files are open
+	local  *localWriter    // the same, unless the simulator has replaced it
+	source shipping.Source // nil without --exec, and before the first heartbeat
+	app    supervised
+	guests *guest.Guests
+	moves  moves
 
-	litestream    *child.Process
-	litestreamPID atomic.Int64
-	restarted     time.Time
-	retry         <-chan time.Time // for starting Litestream
-	leaving       atomic.Bool      // a new epoch may have been claimed, so the monitor's must not resume
-	postponed     bool             // Litestream has yet to start; see postponeUploads
-	repaired      time.Time
-	repairPause   time.Duration
+	renewNow routine.Signal // the epoch's deleted files slow Litestream down
 
-	yielding bool // close must seal the files
-	watched  bool // they were in place at the end of the run
-
-	pinMu     sync.Mutex
-	pinnedAt  uint64             // Litestream's last local TXID when the WAL was pinned; 0 without a pin
-	resumedAt dbfile.WALPosition // of the last upload before the pin, if known
+	// Only the main loop uses these.
+	renewed   time.Time // when an aged epoch was last to be replaced
+	continues bool      // the change of epoch that is under way may build on the last epoch
+	yielding  bool      // close must seal the files
+	watched   bool      // they were in place at the end of the run
 }
 
 // Tenure says how a run of the primary begins.
 type Tenure struct {
 	Epoch     *replica.Epoch
-	txid      uint64                     // 0 for a new epoch
-	previous  replica.Heartbeat          // of an epoch that resumes
 	Bases     map[string]*localfile.Base // of a new epoch; see host.StandbyCopy
 	Exits     replica.Exits              // of the last primary's application
 	Probation bool
-	Alone     bool // the last primary had no standby, or there was none
-	announced bool // its first heartbeat is stored
 	// Ready is called once the application serves, or with the reason why it does not although it runs. It may be nil.
 	Ready func(silence error)
+	// Ended is called with the result of the run. It may be nil.
+	Ended func(error)
+
+	txid      uint64            // 0 for a new epoch
+	previous  replica.Heartbeat // of an epoch that resumes
+	announced bool              // its first heartbeat is stored
+	admit     Admission         // nil unless it begins without the bucket
 }
 
-// Current returns the monitor of the epoch that the primary runs, and whether it is about to leave that epoch.
-func (p *Primary) Current() (m *Monitor, leaving bool) { return p.current.Load(), p.leaving.Load() }
+// Epoch returns the one that the primary runs.
+func (p *Primary) Epoch() *replica.Epoch { return p.monitor.Load().epoch }
 
-func (p *Primary) isMember() bool { return p.File != p.Host.File }
-
-// run is the primary's main loop.
-func (p *Primary) run(ctx context.Context, t Tenure) error {
-	if p.Precede != nil {
-		defer p.Precede()()
+// run starts the application, and serves until the run ends.
+func (p *Primary) run(ctx context.Context, t Tenure) role.Outcome {
+	if p.host.Precede != nil {
+		defer p.host.Precede()()
 	}
-	defer func() {
-		p.app.Kill()
-		p.sender.Stop()
-		p.ReportHealth(p.healthAfterRun)
-		p.Lease.End()
-		p.guests.End()
-		p.Dir.ReleaseReserve()
-		p.litestream.Kill()
-		p.watched = p.yielding && p.writer.InPlace() == nil
-		if p.monitor != nil {
-			p.monitor.stop()
-		}
-	}()
-	p.service.Begin(t.Exits, p.HealthURL != "")
+	defer p.endRun()
+	p.app.service.Begin(t.Exits, p.host.HealthURL != "")
 	run, endRun := context.WithCancel(context.Background())
 	defer endRun()
 	defer routine.Background(run, p.watchPauses)()
-	defer p.Accept(host.Commands{
+	defer p.host.Accept(host.Commands{
 		Sync:   func(ctx context.Context) (replica.Position, error) { return p.sync(ctx, run) },
 		Reload: func(ctx context.Context) error { return p.reload(ctx, run) },
 		Link:   p.sender.Serve,
 		Exec:   p.execServer,
 		Guests: p.guests,
 	})()
-	if err := p.begin(ctx, t); err != nil {
-		return err
+	if o := p.begin(ctx, t); o.Event != role.Done {
+		return o
 	}
-	var report, probationEnd, repair <-chan time.Time
-	serve := func() {
-		if t.Probation {
-			report, probationEnd = time.After(probationReport), time.After(probation)
-		} else {
-			p.reportReady(t)
-		}
+	return p.serve(ctx, t)
+}
+
+func (p *Primary) endRun() {
+	p.app.process.Kill()
+	p.sender.Stop()
+	p.host.ReportHealth(p.healthAfterRun)
+	p.Lease.End()
+	p.guests.End()
+	p.host.Dir.ReleaseReserve()
+	p.watched = p.yielding && p.writer.InPlace() == nil
+	if m := p.monitor.Load(); m != nil {
+		m.stop()
 	}
-	settled := routine.NewSignal()
-	if p.HealthURL == "" {
-		serve()
+}
+
+// serve is the main loop.
+func (p *Primary) serve(ctx context.Context, t Tenure) (o role.Outcome) {
+	var report, probationEnd <-chan time.Time
+	answers := routine.NewSignal() // the application has answered its health URL, or has failed to in time
+	if p.host.HealthURL == "" {
+		answers.Send()
 	} else {
-		defer routine.Background(ctx, func(ctx context.Context) { p.service.Watch(ctx, p.HealthURL, settled) })()
+		defer routine.Background(ctx, func(ctx context.Context) { p.app.service.Watch(ctx, p.host.HealthURL, answers) })()
 	}
-	for {
+	for o.Event == role.Done {
 		select {
-		case <-settled:
-			p.monitor.beatNow.Send()
-			serve()
-		case <-ctx.Done():
-			return p.stopOnRequest()
-		case answer := <-p.reloads:
-			p.reloaded, p.failures = true, 0
-			err := p.restartApplication(ctx)
-			answer <- restart{p.app, err}
-		case hasStandby := <-p.monitor.hasStandby:
-			p.fitLease(hasStandby)
-		case <-p.monitor.Aged:
-			p.renewEpoch(epochChange{}, "the bucket keeps the versions of deleted files, which slow down Litestream's listings")
-		case <-p.respawn:
-			if err := p.restartApplication(ctx); err != nil {
-				p.Log.Warn("cannot start the application", "error", err)
+		case <-answers:
+			if p.host.HealthURL != "" {
+				p.monitor.Load().beatNow.Send()
 			}
-		case <-p.app.Done():
-			if err := p.adoptReplacements(ctx); err != nil {
-				return err
+			if t.Probation {
+				report, probationEnd = time.After(probationReport), time.After(probation)
+			} else {
+				p.reportReady(t)
 			}
-			if !t.Probation && p.restartsInPlace(ctx) {
-				continue
-			}
-			return p.applicationEnded(ctx, t)
-		case next := <-p.monitor.successor:
-			return p.fence(next)
-		case <-p.Lease.Done():
-			return p.leaseEnded()
-		case cause := <-p.monitor.unfit:
-			if err := p.adoptReplacements(ctx); err != nil {
-				return err
-			}
-			if !p.mayResign(cause) && !p.app.Exited() {
-				continue
-			}
-			return p.resign(ctx, cause)
 		case <-report:
 			p.reportReady(t)
 		case <-probationEnd:
 			t.Probation = false
-			p.monitor.update(func() { p.monitor.probation = false })
-			p.monitor.beatNow.Send()
-		case <-p.litestream.Done():
-			p.litestreamExited()
-		case <-p.retry:
-			p.retryLitestream()
-		case cause := <-p.monitor.stalled:
-			p.unstick(cause)
-		case <-p.monitor.damaged:
-			repair = time.After(p.repairDelay())
-		case <-repair:
-			repair = p.tryRepair()
+			p.monitor.Load().endProbation()
+
+		case answer := <-p.app.reloads:
+			answer <- p.reloadApplication(ctx)
+		case <-p.app.respawn:
+			if err := p.restartApplication(ctx); err != nil {
+				p.host.Log.Warn("cannot start the application", "error", err)
+			}
+		case <-p.app.process.Done():
+			o = p.applicationExited(ctx, t)
+
+		case <-p.solitude.changed:
+			p.recordSolitude()
+		case history := <-p.monitor.Load().reached:
+			o = p.attach(ctx, history, t.admit)
+		case <-p.renewNow:
+			p.renewEpoch()
+		case <-p.writer.NeedsEpoch():
+			if err := p.changeEpoch(); err != nil {
+				p.host.Log.Error("cannot start a new epoch", "error", err)
+			}
+
+		case <-ctx.Done():
+			o = role.Outcome{Event: role.Stopped, Err: p.stopOnRequest()}
+		case next := <-p.monitor.Load().successor:
+			o = p.fence(next)
+		case <-p.Lease.Done():
+			o = p.leaseEnded()
+		case cause := <-p.monitor.Load().unfit:
+			o = p.becameUnfit(ctx, cause)
 		}
 	}
+	return o
 }
 
 func (p *Primary) reportReady(t Tenure) {
 	if t.Ready != nil {
-		t.Ready(p.service.State(time.Now()).Silence)
+		t.Ready(p.app.service.State(time.Now()).Silence)
 	}
 }
 
 // healthAfterRun keeps the alarm of a crash loop until the host has another role.
 func (p *Primary) healthAfterRun() health.Health {
 	h := health.Starting()
-	h.Alarms = p.service.State(time.Now()).Exits.Alarms()
+	h.Alarms = p.app.service.State(time.Now()).Exits.Alarms()
 	return h
 }
 
-// begin announces the primary, and starts Litestream and the application unless another host has a claim.
-func (p *Primary) begin(ctx context.Context, t Tenure) error {
-	if err := p.writer.PrepareEpoch(t.Epoch, t.txid); err != nil {
-		return err
+// begin announces the primary, and starts the replication and the application unless another host has a claim.
+func (p *Primary) begin(ctx context.Context, t Tenure) role.Outcome {
+	if p.host.Automatic {
+		p.reserveSpace()
 	}
-	if err := p.startTree(t.Epoch.Database); err != nil {
-		return err
+	m := p.newMonitor(t.Epoch)
+	m.probation, m.isDetached = t.Probation, t.admit != nil
+	if err := p.writer.Prepare(ctx, replicator.Entry{Epoch: t.Epoch, TXID: t.txid, Last: t.previous, Bases: t.Bases, Detached: m.isDetached}); err != nil {
+		return role.Fail(err)
 	}
-	p.wasLocked = slices.ContainsFunc(t.previous.Alarms, func(a replica.Alarm) bool { return a.Name == alarm.SQLiteWriteLock })
-	m := newMonitor(p, t.Epoch, t.txid, t.previous.Verified)
-	m.probation = t.Probation
-	if m.files != nil {
-		m.files.previous, m.files.previousThrough, m.files.bases = t.previous.Streams, t.previous.Through, t.Bases
+	p.writer.Enter()
+	var next *replica.Epoch
+	var err error
+	if !t.announced && !m.isDetached {
+		if next, err = p.firstHeartbeat(ctx, t.Epoch, m.enteringReport); err != nil {
+			return role.Fail(err)
+		}
 	}
-	m.buildOn(t.Bases[""])
-	m.linked = len(t.Bases) > 0 || t.previous.NeedsBase
-	next, err := p.enter(ctx, t, m)
-	if err != nil {
-		return err
-	}
+	var o role.Outcome
+	var mayHaveUploaded bool
 	if next != nil {
-		p.yielding = true
-		err = &FencedError{Next: next, Refusal: p.SupersededBy(next)}
+		p.yielding, o = true, p.fencedBy(next)
 	} else {
-		err = p.launch(m)
+		mayHaveUploaded, o = p.launch(m)
 	}
-	if err == nil {
-		err = m.files.awaitStart()
+	if o.Event == role.Done {
+		return o
 	}
-	if err == nil && p.Exec != "" && !p.Dir.SealAtStart {
-		err = p.SavePrimary(p.Dir.Closing, true)
+	m.stop() // no application has run, so nobody needs to wait for one
+	switch {
+	case m.isDetached:
+	case t.txid == 0 && !mayHaveUploaded:
+		_ = p.writeLastHeartbeat(t.Epoch, replica.Heartbeat{State: replica.Starting, Exits: t.Exits}, p.host.Dir.SealAtStart)
+	case t.previous.State == replica.Stopped:
+		_ = p.writeLastHeartbeat(t.Epoch, t.previous, p.host.Dir.SealAtStart)
 	}
-	if err == nil {
-		p.startStream()
-		err = p.startApplication()
-	}
-	if err == nil {
-		p.yielding = true
-		p.service.Launched()
-		p.endAdoption(t.Epoch)
-		p.guests.Open()
-	}
-	if err != nil { // no application has run, so nobody needs to wait for one
-		m.stop()
-		if t.txid == 0 && p.litestream == nil {
-			_ = p.writeLastHeartbeat(t.Epoch, replica.Heartbeat{State: replica.Starting, Exits: t.Exits}, p.Dir.SealAtStart)
-		} else if t.previous.State == replica.Stopped {
-			_ = p.writeLastHeartbeat(t.Epoch, t.previous, p.Dir.SealAtStart)
-		}
-	}
-	return err
+	return o
 }
 
-// enter sends the first heartbeat, and returns another host's claim if there is one.
-func (p *Primary) enter(ctx context.Context, t Tenure, m *Monitor) (*replica.Epoch, error) {
-	if t.announced {
-		return nil, nil
-	}
-	return p.firstHeartbeat(ctx, t, func() replica.Heartbeat {
-		beat := m.report()
-		beat.Entering = true
-		return beat
-	})
-}
-
-// PrepareEpoch readies the file and the state directory for a new epoch.
-func (p *Primary) PrepareEpoch(e *replica.Epoch, txid uint64) error {
-	if p.Automatic && !p.isMember() {
-		var files uint64
-		if p.Directory != nil { // each database needs some
-			files = reserveInodes
-		}
-		p.Dir.Reserve(files)
-	}
-	if txid > 0 {
-		p.Dir.RemoveInspections(e.Number)
-		return nil
-	}
-	p.pinMu.Lock()
-	defer p.pinMu.Unlock()
-	if err := p.DB.Mark(e.Database, e.Number); err != nil {
-		return err
-	}
-	p.pinnedAt = 0
-	p.Dir.RemoveStaging()
-	return nil
-}
-
-// launch starts a monitor and its epoch's Litestream.
-func (p *Primary) launch(m *Monitor) error {
-	p.monitor = m // first, because its jobs read it
-	p.current.Store(m)
-	m.stop = routine.Background(context.Background(), m.run)
-	p.ReportHealth(m.fullHealth)
-	p.Joined.Store(true)
-	if p.postponed {
-		p.awaitWriter()
-		return nil
-	}
-	if err := p.launchLitestream(); err != nil {
-		return fmt.Errorf("start Litestream: %w", err)
-	}
-	p.Log.Info("replicating", "path", p.Shown, "url", p.Replica.URL(), "epoch", m.Epoch.Number, "litestream_pid", p.litestream.PID)
-	return nil
-}
-
-func (p *Primary) startApplication() error {
-	if p.Exec == "" {
-		return nil
-	}
-	p.Lease.Check()
-	if p.Lease.Err() != nil {
-		return p.leaseEnded()
-	}
-	app, err := p.writer.Spawn()
+// launch starts the first monitor, and the application once the databases are open.
+func (p *Primary) launch(m *monitor) (mayHaveUploaded bool, o role.Outcome) {
+	h := p.host
+	opened, err := p.startMonitor(m)
 	if err != nil {
-		return fmt.Errorf("start the application: %w", err)
+		return false, role.Fail(err)
 	}
-	p.app = app
-	p.Lease.Guard(p.app)
-	p.Log.Info("application started", "pid", p.app.PID)
-	return nil
+	if err := opened(); err != nil {
+		return true, role.Fail(err)
+	}
+	if h.Exec != "" && !h.Dir.SealAtStart {
+		if err := h.SavePrimary(h.Dir.Closing, true); err != nil {
+			return true, role.Fail(err)
+		}
+	}
+	p.startShipping()
+	if err := p.startApplication(); errors.Is(err, errNoLease) {
+		return true, p.leaseEnded()
+	} else if err != nil {
+		return true, role.Fail(err)
+	}
+	p.yielding = true
+	p.app.service.Launched()
+	p.endAdoption(m.epoch)
+	p.guests.Open()
+	return true, role.Outcome{}
 }
 
-func (p *Primary) applicationEnded(ctx context.Context, t Tenure) error {
-	p.Lease.ForbidPause()
-	if p.Lease.Err() != nil {
-		return p.leaseEnded()
+// startMonitor also starts the replication, unless the bucket has yet to answer. opened is as in replicator.Set.Start.
+func (p *Primary) startMonitor(m *monitor) (opened func() error, err error) {
+	p.monitor.Store(m) // first, because the jobs read it
+	opened = func() error { return nil }
+	if !m.isDetached {
+		opened, err = p.writer.Start(m.timing.Audit)
 	}
-	if len(p.monitor.successor) > 0 && p.app.WasStopped() { // for a reload
-		return p.fence(<-p.monitor.successor)
-	}
-	p.Dir.MarkStopping()
-	if p.app.Err == nil || ctx.Err() != nil {
-		if p.Automatic && ctx.Err() == nil && p.service.RanBriefly() { // as one does that goes into the background
-			p.service.Ended(errors.New("exit status 0"))
-		}
-		p.reportReady(t)
-		return p.shutDown(ending{})
-	}
-	p.service.Ended(p.app.Err)
-	failure := fmt.Errorf("%w: %w", ErrApplication, p.app.Err)
-	if err := p.shutDown(ending{handBack: t.Probation, crashed: true}); err != nil || !t.Probation {
-		return errors.Join(failure, err)
-	}
-	err := p.BecomeStandby(ctx)
-	return errors.Join(fmt.Errorf("%w; the database goes back to the old primary", failure), err)
+	m.stop = routine.Background(context.Background(), m.run)
+	p.host.ReportHealth(m.fullHealth)
+	p.host.Joined.Store(true)
+	return opened, err
 }

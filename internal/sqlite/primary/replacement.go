@@ -17,6 +17,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -30,8 +32,7 @@ const (
 	restoreLimit = time.Minute
 )
 
-// ErrStateReplaced means that the application has put sound databases in place of its own. They are the newest state.
-var ErrStateReplaced = errors.New("the application has replaced its database")
+var errReplaced = errors.New("the application has replaced its database")
 
 // moves is what the application has done to the paths of its databases. Only the gate can tell that from an accident of another program.
 type moves struct {
@@ -58,24 +59,23 @@ func (m *moves) hasPlaced() (placed bool) {
 	return placed
 }
 
-// databases returns the connections to the application's files by their paths.
-func (m *Monitor) databases() map[string]*dbfile.DB {
+// byPath returns the connections to the application's files.
+func (w *localWriter) byPath() map[string]*dbfile.DB {
 	all := map[string]*dbfile.DB{}
-	for _, name := range m.memberNames() {
-		if db := m.memberDB(name); db != nil {
-			all[filepath.Join(m.p.Shown, name)] = db
-		}
+	for name, db := range w.Databases() {
+		all[filepath.Join(w.Host.Shown, name)] = db
 	}
 	return all
 }
 
 // concerns reports whether a move takes a database or holdfast's state away, and returns the databases to whose paths it brings a file.
-func (p *Primary) concerns(move gate.Move) (removes bool, replaced map[string]*dbfile.DB) {
+func (w *localWriter) concerns(move gate.Move) (removes bool, replaced map[string]*dbfile.DB) {
 	covers := func(moved, path string) bool {
 		return moved != "" && (path == moved || strings.HasPrefix(path, moved+"/"))
 	}
-	removes, replaced = covers(move.From, p.Path+layout.StateSuffix), map[string]*dbfile.DB{}
-	for path, db := range p.current.Load().databases() {
+	removes, replaced = covers(move.From, w.Host.Path+layout.StateSuffix), map[string]*dbfile.DB{}
+	for _, db := range w.Connections() {
+		path := db.Path()
 		removes = removes || covers(move.From, path) || covers(move.From, path+"-wal")
 		isWritten := move.From == "" && move.To == path && (move.Empties || !layout.Exists(path))
 		if isWritten || move.From != "" && covers(move.To, path) && layout.Exists(sourceOf(move, path)) {
@@ -91,23 +91,31 @@ func sourceOf(move gate.Move, path string) string {
 }
 
 // beforeMove uploads the last commits before the application moves a database away or replaces it, so that they stay restorable.
-func (p *Primary) beforeMove(move gate.Move) {
+// It reports whether the call opens another file that is replicated, of which the standby must know first.
+func (w *localWriter) beforeMove(move gate.Move) (opensFile bool) {
+	w.secureBefore(move)
+	_, isReplicated := w.Tree().NameOf(move.To)
+	return isReplicated && move.From == ""
+}
+
+func (w *localWriter) secureBefore(move gate.Move) {
+	p := w.primary
 	var underWay bool
 	p.moves.update(func() {
 		if underWay = time.Since(p.moves.last) < restoreRest; underWay && move.From != "" {
 			p.moves.last = time.Now()
 		}
 	})
-	removes, replaced := p.concerns(move)
+	removes, replaced := w.concerns(move)
 	if !removes && len(replaced) == 0 {
 		return
 	}
-	if !underWay && p.areInPlace() {
-		m := p.current.Load()
+	if !underWay && w.areInPlace() {
+		m := p.monitor.Load()
 		ctx, cancel := context.WithTimeout(m.life, secureLimit)
 		defer cancel()
 		if _, err := m.secured(ctx); err != nil {
-			p.Log.Warn("the application moves a database whose last commits may not be in the bucket", "error", err)
+			p.host.Log.Warn("the application moves a database whose last commits may not be in the bucket", "error", err)
 		}
 	}
 	p.moves.update(func() {
@@ -122,7 +130,7 @@ func (p *Primary) beforeMove(move gate.Move) {
 	for path, db := range replaced {
 		if move.Empties {
 			if err := db.Vacate(); err != nil {
-				p.Log.Warn("cannot make way for the application's copy over its database", "path", path, "error", err)
+				p.host.Log.Warn("cannot make way for the application's copy over its database", "path", path, "error", err)
 				p.moves.update(func() { delete(p.moves.placed, path) })
 				continue
 			}
@@ -133,13 +141,13 @@ func (p *Primary) beforeMove(move gate.Move) {
 	}
 }
 
-func (p *Primary) areInPlace() bool {
-	for _, db := range p.current.Load().databases() {
+func (w *localWriter) areInPlace() bool {
+	for _, db := range w.Connections() {
 		if _, err := db.WAL(); err != nil {
 			return false
 		}
 	}
-	return p.Dir.InPlace()
+	return w.Host.Dir.InPlace()
 }
 
 // isSQLiteFile opens no file on which this process has locks.
@@ -148,7 +156,7 @@ func (p *Primary) isSQLiteFile(path string) bool {
 	if err != nil {
 		return false
 	}
-	for _, db := range p.current.Load().databases() {
+	for _, db := range p.local.byPath() {
 		if db.Is(info) {
 			return false
 		}
@@ -157,7 +165,7 @@ func (p *Primary) isSQLiteFile(path string) bool {
 }
 
 func (p *Primary) isBeingCopied(path string) bool {
-	if !writtenLately(path) || !p.isSQLiteFile(path) {
+	if !replicator.WrittenLately(path) || !p.isSQLiteFile(path) {
 		return false
 	}
 	_, err := dbfile.Sniff(path)
@@ -170,8 +178,8 @@ func (p *Primary) awaitRestore(ctx context.Context) {
 	defer cancel()
 	var changes uint64
 	changed := time.Now()
-	_ = wait.Until(ctx, samplePeriod, func() (done bool) { // either way, the wait is over
-		if n := p.tree.Changes(); n != changes {
+	_ = wait.Until(ctx, poll, func() (done bool) { // either way, the wait is over
+		if n := p.local.Tree().Changes(); n != changes {
 			changes, changed = n, time.Now()
 		}
 		var placed []string
@@ -179,7 +187,7 @@ func (p *Primary) awaitRestore(ctx context.Context) {
 			done, placed = time.Since(routine.Later(p.moves.last, changed)) > restoreRest, slices.Collect(maps.Keys(p.moves.placed))
 		})
 		done = done && !slices.ContainsFunc(placed, p.isBeingCopied)
-		return done || p.app == nil || p.app.Exited() || len(p.monitor.successor) > 0 || p.Lease.Err() != nil
+		return done || p.app.process == nil || p.app.process.Exited() || p.monitor.Load().isClaimed() || p.Lease.Err() != nil
 	})
 }
 
@@ -187,7 +195,7 @@ func (p *Primary) awaitRestore(ctx context.Context) {
 func (p *Primary) replacements() (paths []string) {
 	var placed map[string]bool
 	p.moves.update(func() { placed, p.moves.placed = p.moves.placed, nil })
-	for path, db := range p.monitor.databases() {
+	for path, db := range p.local.byPath() {
 		if _, err := db.WAL(); !errors.Is(err, dbfile.ErrReplaced) || !layout.Exists(path) {
 			continue
 		}
@@ -199,46 +207,47 @@ func (p *Primary) replacements() (paths []string) {
 	return paths
 }
 
-// adoptReplacements ends the run with ErrStateReplaced if the application has replaced its databases by sound ones.
-// Otherwise it returns nil, and they count as lost.
-func (p *Primary) adoptReplacements(ctx context.Context) error {
+// adoptReplacements ends the run with role.Replaced if the application has replaced its databases by sound ones.
+// Otherwise it returns role.Done, and they count as lost.
+func (p *Primary) adoptReplacements(ctx context.Context) role.Outcome {
 	if !p.moves.isWithin(restoreLimit) {
-		return nil
+		return role.Outcome{}
 	}
 	p.awaitRestore(ctx)
 	paths := p.replacements()
 	if len(paths) == 0 {
-		return nil
+		return role.Outcome{}
 	}
-	p.monitor.update(func() { p.monitor.state = replica.Stopping })
-	p.service.Ended(nil)
+	p.monitor.Load().markStopping()
+	p.app.service.Ended(nil)
 	p.Lease.ForbidPause()
-	p.app.Stop(p.Lease, fenceGrace)
+	p.app.process.Stop(p.Lease, fenceGrace)
 	for _, path := range paths {
 		if err := localfile.CheckReplacement(path); err != nil {
-			p.Log.Error("the application has put a damaged database in place, so the replicated one comes back", "path", path, "error", err)
-			return nil
+			p.host.Log.Error("the application has put a damaged database in place, so the replicated one comes back", "path", path, "error", err)
+			return role.Outcome{}
 		}
 	}
-	p.Log.Warn("the application has replaced its database, which becomes the newest state; `holdfast sqlite restore --to-time` brings the old one back",
+	p.host.Log.Warn("the application has replaced its database, which becomes the newest state; `holdfast sqlite restore --to-time` brings the old one back",
 		"paths", paths)
-	p.sender.Protect(shipping.Gate, ErrStateReplaced) // or the standby would take over with the old state
+	p.sender.Protect(shipping.Gate, errReplaced) // or the standby would take over with the old state
 	giveUp, cancel := context.WithTimeout(context.Background(), secureLimit)
 	defer cancel()
 	_ = wait.Until(giveUp, failover.PingPeriod/10, func() bool { return !p.sender.MayHaveCurrentStandby() }) // if it takes over, the new files are kept
 	p.sender.Stop()
 	p.Lease.End()
-	p.monitor.stop()
-	beat := p.monitor.report()
+	p.monitor.Load().stop()
+	beat := p.monitor.Load().report()
 	beat.State, p.yielding = replica.Stopped, false
-	_ = p.writeLastHeartbeat(p.monitor.Epoch, beat, false) // otherwise the next start waits for the lease
-	return ErrStateReplaced
+	p.host.ForgetSolitude()
+	_ = p.writeLastHeartbeat(p.monitor.Load().epoch, beat, false) // otherwise the next start waits for the lease
+	return role.Outcome{Event: role.Replaced, Err: errReplaced}
 }
 
 // endAdoption follows the start of the application, from which on the files are the primary's like any others.
 func (p *Primary) endAdoption(e *replica.Epoch) {
-	if p.AdoptsReplacement {
-		p.AdoptsReplacement, p.Force = false, false
-		p.Notices.AdoptedReplacement(e.Number)
+	if p.host.AdoptsReplacement {
+		p.host.AdoptsReplacement, p.host.Force = false, false
+		p.host.Notices.AdoptedReplacement(e.Number)
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // readinessGrace is how long a primary waits for a standby before it raises the alarm.
@@ -20,14 +19,11 @@ const readinessGrace = 10 * time.Second
 
 // hostWatch is what a primary knows about the other hosts. It is safe for concurrent use.
 type hostWatch struct {
-	mu              sync.Mutex
-	reports         map[string]replica.Report
-	changed         map[string]time.Time // when each report was last seen to change
-	lastGood        time.Time
-	known           bool      // the reports have been listed and read
-	read            time.Time // when they last were
-	expected        bool      // the primary that this one has replaced may return, and has written no report yet
-	lastStandbySeen time.Time // also set when the bucket could not be read, since a standby may have run then
+	mu       sync.Mutex
+	reports  map[string]replica.Report
+	changed  map[string]time.Time // when each report was last seen to change
+	lastGood time.Time
+	known    bool // the reports have been listed and read
 }
 
 func (w *hostWatch) record(reports []replica.Report, now time.Time) {
@@ -50,7 +46,7 @@ func (w *hostWatch) vouch(node string, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if _, known := w.reports[node]; known {
-		w.changed[node], w.read, w.lastStandbySeen = now, now, now
+		w.changed[node] = now
 	}
 }
 
@@ -59,22 +55,6 @@ func (w *hostWatch) fitsSteadiness(epoch uint64) bool {
 	return !slices.ContainsFunc(w.sightings(time.Now()), func(s replica.Sighting) bool {
 		return s.Automatic && (s.Blocker != "" || s.Role != replica.RoleStandby || s.Epoch != epoch)
 	})
-}
-
-// standbyPresence reports whether a standby runs, and otherwise whether none is to be expected. It follows each record.
-// hosts is the number of reports, and period the time between two calls.
-func (w *hostWatch) standbyPresence(hosts int, period time.Duration, now time.Time) (standby, alone bool) {
-	standby = slices.ContainsFunc(w.sightings(now), func(s replica.Sighting) bool {
-		running := s.Role == replica.RoleStandby || s.Role == replica.RoleStarting
-		return running && (s.Fresh || now.Sub(s.Time).Abs() < s.Timeout())
-	})
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if standby || now.Sub(w.read) > 5*period { // the standbys were cut off from the bucket too
-		w.lastStandbySeen = now
-	}
-	w.read, w.expected = now, w.expected && hosts == 0
-	return standby, hosts == 0 && !w.expected || now.Sub(w.lastStandbySeen) > aloneAfter
 }
 
 func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
@@ -88,50 +68,64 @@ func (w *hostWatch) sightings(now time.Time) (all []replica.Sighting) {
 }
 
 // watchHosts reads the other hosts' reports. Listings cost more than reads, so it looks for new hosts less often.
-func (m *Monitor) watchHosts(ctx context.Context) {
+func (m *monitor) watchHosts(ctx context.Context) {
+	p := m.primary
+	readsReports := p.host.Automatic || p.host.Notify.Enabled()
 	var nodes []string
 	for listed, pause := (time.Time{}), time.Duration(0); m.hostsNow.Await(ctx, pause); pause = m.timing.Report {
-		mayList := !m.isSteady() || time.Since(listed) >= host.SteadyList
-		if !mayList && len(nodes) == 1 && m.p.hosts.fitsSteadiness(m.Epoch.Number) { // the link shows that one
+		mayList := readsReports && !m.isSteady() || time.Since(listed) >= host.SteadyList
+		if !mayList && len(nodes) == 1 && p.hosts.fitsSteadiness(m.epoch.Number) { // the link shows that one
 			m.readiness()
 			continue
 		}
-		request, cancel := m.connected(ctx)
-		if rounds := time.Since(listed) / m.timing.Report; mayList && (rounds >= 5 || rounds >= 2 && !m.readiness().Ready) {
-			if all, err := m.p.Replica.Nodes(request); err == nil {
-				nodes, listed = slices.DeleteFunc(all, func(node string) bool { return node == m.Epoch.Node }), time.Now()
+		request, end := p.requests.Begin(ctx)
+		rounds := time.Since(listed) / m.timing.Report
+		if isDue := rounds >= 5 || rounds >= 2 && !m.readiness().Ready; mayList && isDue {
+			if others, err := m.listOthers(request); err == nil {
+				nodes, listed = others, time.Now()
 			}
 		}
-		if linked := m.p.describeLink().Standby.Node; linked != "" && !slices.Contains(nodes, linked) {
-			nodes = append(nodes, linked)
+		if named := p.describeLink().Standby.Node; named != "" && !slices.Contains(nodes, named) {
+			nodes = append(nodes, named)
 		}
-		if reports, err := m.p.Replica.Reports(request, nodes); err == nil && !listed.IsZero() {
-			m.p.hosts.record(reports, time.Now())
-			standby, alone := m.p.hosts.standbyPresence(len(reports), m.timing.Report, time.Now())
-			if long := m.p.keeper.Alone(); standby && long || alone && !long && m.p.mayBeAlone() {
-				routine.Offer(m.hasStandby, standby)
+		if readsReports && !listed.IsZero() {
+			if reports, err := p.host.Replica.Reports(request, nodes); err == nil {
+				p.hosts.record(reports, time.Now())
 			}
 		}
-		cancel()
+		end()
 		m.readiness()
 	}
 }
 
+// listOthers returns the other nodes that have a report, and notes whether there are any.
+func (m *monitor) listOthers(ctx context.Context) ([]string, error) {
+	p, began := m.primary, time.Now()
+	hadSession := p.sender.HasSession()
+	nodes, err := p.host.Replica.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == m.epoch.Node })
+	p.solitude.listed(len(nodes) == 0 && !hadSession && p.host.MayBeLone(), began)
+	return nodes, nil
+}
+
 // readiness judges the other hosts as `status` does, but raises the alarm only after a grace.
-func (m *Monitor) readiness() replica.Readiness {
+func (m *monitor) readiness() replica.Readiness {
 	r, _ := m.assessHosts()
 	return r
 }
 
-func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
-	k, w, now := m.p.keeper, &m.p.hosts, time.Now()
-	beat := k.Published(m.p.describeLink())
-	m.update(func() { beat.State, beat.Automatic = m.state, m.p.Automatic })
+func (m *monitor) assessHosts() (replica.Readiness, health.StandbyView) {
+	k, w, now := m.primary.keeper, &m.primary.hosts, time.Now()
+	beat := k.Published(m.primary.describeLink())
+	m.update(func() { beat.State, beat.Automatic = m.state, m.primary.host.Automatic })
 	w.mu.Lock()
 	view := health.StandbyView{Known: w.known, Reasons: map[string]string{}}
 	w.mu.Unlock()
 	view.Sightings = w.sightings(now)
-	r := replica.Assess(m.Epoch, beat, view.Sightings)
+	r := replica.Assess(m.epoch, beat, view.Sightings)
 	view.Reason, view.Alarming = r.Reason, r.Alarm
 	for _, h := range r.Hosts {
 		if !h.Spare {
@@ -148,12 +142,12 @@ func (m *Monitor) assessHosts() (replica.Readiness, health.StandbyView) {
 }
 
 // fullHealth adds to the primary's health what does not go into its heartbeats.
-func (m *Monitor) fullHealth() health.Health {
+func (m *monitor) fullHealth() health.Health {
 	h := m.health()
 	r, view := m.assessHosts()
-	h.Synchronous = m.p.sender.HasCurrentStandby()
+	h.Synchronous = m.primary.sender.HasCurrentStandby()
 	h.Standbys = view
-	if !m.p.Automatic {
+	if !m.primary.host.Automatic {
 		h.FailoverReason = "only `holdfast sqlite run` watches the standbys: see `holdfast sqlite status`"
 		return h
 	}

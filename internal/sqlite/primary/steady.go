@@ -21,15 +21,12 @@ const (
 	steadyAgain = 2 * time.Second
 	// newsPeriod is the time between two looks at what a heartbeat would say.
 	newsPeriod = 500 * time.Millisecond
-
-	// steadyUploads is the time between two uploads, as in plain Litestream.
-	steadyUploads = time.Second
 )
 
-func (m *Monitor) isSteady() bool { return m.p.sender.IsSteady() }
+func (m *monitor) isSteady() bool { return m.primary.sender.IsSteady() }
 
 // heartbeatPeriod is the time from a heartbeat that is sent now to the next one.
-func (m *Monitor) heartbeatPeriod(steady bool) time.Duration {
+func (m *monitor) heartbeatPeriod(steady bool) time.Duration {
 	if steady {
 		return max(m.timing.Heartbeat, replica.SteadyHeartbeat)
 	}
@@ -37,7 +34,7 @@ func (m *Monitor) heartbeatPeriod(steady bool) time.Duration {
 }
 
 // steadyReport is report with the timing of the steady state.
-func (m *Monitor) steadyReport() replica.Heartbeat {
+func (m *monitor) steadyReport() replica.Heartbeat {
 	beat := m.report()
 	if !beat.HasNews() && beat.Link.Standby.Current {
 		poll, _ := m.claimPeriods(true)
@@ -46,37 +43,29 @@ func (m *Monitor) steadyReport() replica.Heartbeat {
 	return beat
 }
 
-// steadyUploadPeriod is the least time between two uploads that nobody waits for. It leaves room below --max-lag.
-func (m *Monitor) steadyUploadPeriod() time.Duration {
-	if m.p.FixedInterval || m.files != nil { // a catalog follows its members
-		return 0
-	}
-	return min(steadyUploads, (m.p.MaxLag-m.p.Interval)/2)
-}
-
 // watchSteadiness begins and ends the steady state.
-func (m *Monitor) watchSteadiness(ctx context.Context) {
-	defer m.p.sender.SetSteady(replica.Position{})
+func (m *monitor) watchSteadiness(ctx context.Context) {
+	defer m.primary.sender.SetSteady(replica.Position{})
 	due, looked, news := time.Now().Add(steadyAfter), time.Time{}, true
 	for wait.Sleep(ctx, failover.PingPeriod) {
 		now, steady := time.Now(), m.isSteady()
 		uploaded, calm := m.isCalm(now, steady)
 		if calm && now.Sub(looked) >= newsPeriod {
-			looked, news = now, m.report().HasNews()
+			looked, news = now, m.news().HasNews()
 		}
 		switch {
 		case !calm || news:
 			due = now.Add(steadyAfter)
-		case !m.p.sender.HasFitStandby():
+		case !m.primary.sender.HasFitStandby():
 			due = routine.Later(due, now.Add(steadyAgain))
 		}
 		switch {
 		case now.Before(due) && steady:
 			m.endSteadiness()
 		case !now.Before(due):
-			m.p.sender.SetSteady(uploaded)
-			m.update(func() { m.announced = now }) // no heartbeat is overdue
-			m.p.hosts.vouch(m.p.describeLink().Standby.Node, now)
+			m.primary.sender.SetSteady(uploaded)
+			m.update(func() { m.contact.announced = now }) // no heartbeat is overdue
+			m.primary.hosts.vouch(m.primary.describeLink().Standby.Node, now)
 			if !steady {
 				m.beatNow.Send()
 			}
@@ -85,18 +74,21 @@ func (m *Monitor) watchSteadiness(ctx context.Context) {
 }
 
 // isCalm checks what must end the steady state at once.
-func (m *Monitor) isCalm(now time.Time, steady bool) (uploaded replica.Position, calm bool) {
+func (m *monitor) isCalm(now time.Time, steady bool) (uploaded replica.Position, calm bool) {
+	if !m.primary.sender.HasCurrentStandby() {
+		return uploaded, false
+	}
 	m.update(func() {
-		uploaded = replica.Position{Epoch: m.Epoch.Number, TXID: m.txid}
-		bucketWorks := m.beatErr == nil && m.claimErr == nil && now.Sub(m.stored) < m.heartbeatPeriod(steady)+m.timing.Heartbeat
-		calm = bucketWorks && m.state == replica.Running && !m.mayStop && m.txid > 0
+		bucketWorks := m.beatErr == nil && m.claimErr == nil && now.Sub(m.contact.stored) < m.heartbeatPeriod(steady)+m.timing.Heartbeat
+		calm = bucketWorks && m.state == replica.Running && !m.mayStop
 	})
-	return uploaded, calm && !m.p.leaving.Load() && m.p.sender.HasCurrentStandby()
+	count := m.primary.writer.Count()
+	return replica.Position{Epoch: m.epoch.Number, TXID: count.ReadBack}, calm && count.ReadBack > 0 && !count.Closed
 }
 
 // endSteadiness earns the bucket's lease again, in less time than it takes to give the standby up.
-func (m *Monitor) endSteadiness() {
-	m.p.sender.SetSteady(replica.Position{})
+func (m *monitor) endSteadiness() {
+	m.primary.sender.SetSteady(replica.Position{})
 	m.hostsNow.Send()
 	var running bool
 	m.update(func() { running = m.state == replica.Running })
@@ -108,38 +100,38 @@ func (m *Monitor) endSteadiness() {
 }
 
 // renewIfSteadinessEnds follows a steady heartbeat. Until the next one may be written, this one can still earn a lease.
-func (m *Monitor) renewIfSteadinessEnds(ctx context.Context) {
+func (m *monitor) renewIfSteadinessEnds(ctx context.Context) {
 	spacing, cancel := context.WithTimeout(ctx, replica.WriteSpacing)
 	defer cancel()
 	if wait.Until(spacing, failover.PingPeriod/4, func() bool { return !m.isSteady() }) != nil {
 		return
 	}
 	began := time.Now()
-	next, err := m.p.keeper.RenewAnnounced(ctx)
+	next, err := m.primary.keeper.RenewAnnounced(ctx)
 	m.checkedClaims(ctx, next, began, err)
 }
 
 // leaveSteadinessForGood returns once the bucket's lease is in force, so that a stop does not depend on the standby.
-func (m *Monitor) leaveSteadinessForGood(ctx context.Context) {
+func (m *monitor) leaveSteadinessForGood(ctx context.Context) {
 	began := time.Now()
 	m.update(func() { m.mayStop = true })
 	var bucketWorks bool
 	m.update(func() { bucketWorks = m.beatErr == nil && m.claimErr == nil })
-	if isRenewing := bucketWorks && !m.p.sender.HasBucketLease(); !m.isSteady() && !isRenewing { // the standby may have stopped a moment ago
+	if isRenewing := bucketWorks && !m.primary.sender.HasBucketLease(); !m.isSteady() && !isRenewing { // the standby may have stopped a moment ago
 		return
 	}
 	_ = wait.Until(ctx, 10*time.Millisecond, func() (renewed bool) { // otherwise the link's lease must do
-		m.update(func() { renewed = m.renewed.After(began) })
+		m.update(func() { renewed = m.contact.renewed.After(began) })
 		return renewed
 	})
 }
 
 // claimPeriods returns the time between two reads of the hint, and between two listings of the claims. poll is 0 if each renewal lists them.
-func (m *Monitor) claimPeriods(steady bool) (poll, list time.Duration) {
+func (m *monitor) claimPeriods(steady bool) (poll, list time.Duration) {
 	switch {
 	case steady:
 		return max(m.timing.Poll, host.SteadyPoll), max(m.timing.List, host.SteadyList)
-	case m.p.Automatic:
+	case m.primary.host.Automatic:
 		return 0, 0
 	}
 	return m.timing.Poll, m.timing.List

@@ -15,7 +15,6 @@ import (
 )
 
 const (
-	syncPoll  = 2 * time.Millisecond
 	syncRetry = 100 * time.Millisecond
 	// sharedLimit bounds a request that callers share, because later callers wait for it.
 	sharedLimit = 2 * replica.RequestTimeout
@@ -25,9 +24,9 @@ const (
 func (p *Primary) sync(ctx, run context.Context) (replica.Position, error) {
 	var cause error
 	for {
-		m := p.current.Load()
+		m := p.monitor.Load()
 		if m == nil {
-			return replica.Position{}, errkind.Refuse("this host is not the primary of %s yet: try again in a moment", p.Shown)
+			return replica.Position{}, errkind.Refuse("this host is not the primary of %s yet: try again in a moment", p.host.Shown)
 		}
 		at, err := m.sync(ctx)
 		if err == nil || errors.Is(err, errkind.ErrRefused) {
@@ -37,23 +36,22 @@ func (p *Primary) sync(ctx, run context.Context) (replica.Position, error) {
 			cause = err
 		}
 		if run.Err() != nil {
-			return at, errkind.Refuse("this host stopped being the primary of %s before the commits were confirmed", p.Shown)
+			return at, errkind.Refuse("this host stopped being the primary of %s before the commits were confirmed", p.host.Shown)
 		}
 		if !wait.Sleep(ctx, syncRetry) {
-			return at, fmt.Errorf("the commits are not confirmed in %s yet: %w", p.Replica.URL(), cmp.Or(m.obstacle(), cause, errors.New("the bucket is slow or does not answer")))
+			return at, fmt.Errorf("the commits are not confirmed in %s yet: %w", p.host.Replica.URL(), cmp.Or(m.obstacle(), cause, errors.New("the bucket is slow or does not answer")))
 		}
 	}
 }
 
 // sync uploads and then lists, while a promotion claims and then reads the files. So any later primary has that upload.
-func (m *Monitor) sync(ctx context.Context) (replica.Position, error) {
+func (m *monitor) sync(ctx context.Context) (replica.Position, error) {
 	at, err := m.secured(ctx)
 	if err != nil {
 		return replica.Position{}, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(m.life, cancel)()
+	ctx, end := routine.Within(ctx, m.life)
+	defer end()
 	if err := m.claimCheck.Do(ctx, m.requireNoClaim); err != nil {
 		return replica.Position{}, err
 	}
@@ -61,22 +59,21 @@ func (m *Monitor) sync(ctx context.Context) (replica.Position, error) {
 }
 
 // secured returns a position in the bucket that has every earlier commit.
-func (m *Monitor) secured(ctx context.Context) (replica.Position, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(m.life, cancel)()
-	if err := m.p.writer.Secure(ctx, m); err != nil {
+func (m *monitor) secured(ctx context.Context) (replica.Position, error) {
+	ctx, end := routine.Within(ctx, m.life)
+	defer end()
+	writer := m.primary.writer
+	if err := writer.Secure(ctx); err != nil {
 		return replica.Position{}, err
 	}
-	at := replica.Position{Epoch: m.Epoch.Number}
-	m.update(func() { at.TXID = m.txid })
-	return at, nil
+	at := replica.Position{Epoch: m.epoch.Number, TXID: writer.Count().ReadBack}
+	return at, m.life.Err() // otherwise the writer may have spoken of the next epoch
 }
 
-func (m *Monitor) requireNoClaim() error {
+func (m *monitor) requireNoClaim() error {
 	ctx, cancel := context.WithTimeout(m.life, sharedLimit)
 	defer cancel()
-	next, err := m.p.Replica.Successor(ctx, m.Epoch)
+	next, err := m.primary.host.Replica.Successor(ctx, m.epoch)
 	if err != nil || next == nil {
 		return err
 	}
@@ -84,7 +81,7 @@ func (m *Monitor) requireNoClaim() error {
 }
 
 // obstacle returns the alarm that keeps commits from being confirmed, if there is one.
-func (m *Monitor) obstacle() error {
+func (m *monitor) obstacle() error {
 	alarms := m.health().Alarms
 	for _, name := range []alarm.Kind{alarm.SQLiteUnrestorable, alarm.SQLiteUnwritable, alarm.SQLiteBucket, alarm.SQLiteLag} {
 		for _, a := range alarms {
@@ -94,67 +91,4 @@ func (m *Monitor) obstacle() error {
 		}
 	}
 	return nil
-}
-
-// secure returns once every earlier commit has been read back from the bucket, and the epoch can be restored.
-func (m *Monitor) secure(ctx context.Context) error {
-	m.urgent.Add(1)
-	defer m.urgent.Add(-1)
-	recheck := func() error { return m.filesCheck.Do(ctx, m.recheckFiles) }
-	if m.health().Ready { // each later file is read back by its name
-		recheck = routine.Start(recheck)
-	}
-	if err := m.files.awaitSearch(ctx); err != nil {
-		return err
-	}
-	began := time.Now()
-	for _, each := range m.withStreams() {
-		each.UploadNow.Send()
-	}
-	err := wait.Until(ctx, syncPoll, func() bool {
-		through, _ := m.replicatedThrough()
-		return through.After(began) && m.health().Ready
-	})
-	if err == nil {
-		err = recheck()
-	}
-	if h := m.health(); err == nil && h.Has(alarm.SQLiteUnrestorable) {
-		return replica.ErrDamaged
-	}
-	return err
-}
-
-// recheckFiles lists the files again. Where that takes many requests, a recent result stands.
-func (m *Monitor) recheckFiles() error {
-	const filesPerRequest, fewDatabases = 1000, 5
-	began, extraRequests := time.Now(), len(m.files.list())/fewDatabases
-	for _, each := range m.withStreams() {
-		each.update(func() { extraRequests += each.fileCount / filesPerRequest })
-	}
-	var last time.Time
-	m.update(func() { last = m.rechecked })
-	if began.Sub(last) < time.Duration(min(extraRequests, 8))*m.timing.Audit {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(m.life, flushTimeout)
-	defer cancel()
-	err := m.auditAll(ctx)
-	if err == nil {
-		m.update(func() { m.rechecked = began })
-	} else if errors.Is(err, replica.ErrDamaged) {
-		m.auditNow.Send() // which has it repaired
-	}
-	return err
-}
-
-// auditAll fails if a file of the epoch or of one of its streams is missing or damaged.
-func (m *Monitor) auditAll(ctx context.Context) error {
-	streams := routine.Start(func() error { return m.files.audit(ctx) })
-	result, err := m.auditor.Audit(ctx, m.Position(), replica.Minimal, 64<<20)
-	streamErr := streams()
-	if err != nil {
-		return err
-	}
-	m.update(func() { m.fileCount = len(result.Files) })
-	return streamErr
 }

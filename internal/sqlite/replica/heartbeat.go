@@ -42,59 +42,74 @@ type Alarm struct {
 
 func (a Alarm) String() string { return string(a.Name) + ": " + a.Message }
 
-// Heartbeat is the primary's report on its epoch.
+// Heartbeat is the primary's report on its epoch. The keys of its parts are on one level.
 type Heartbeat struct {
-	Version    int       `json:"version"`
-	Time       time.Time `json:"time"`
-	State      State     `json:"state"`
-	TXID       uint64    `json:"txid"`                        // read back from the bucket
-	Through    time.Time `json:"replicated_through,omitzero"` // every earlier commit is in the bucket
-	Lag        float64   `json:"lag_seconds"`
-	Revision   int64     `json:"revision"`              // of the primary's file; older copies have a lower one
-	Checkpoint int64     `json:"checkpointed_revision"` // the least revision of that file without its WAL
-	Supervised bool      `json:"supervised"`            // the primary can stop its application
-	Complete   bool      `json:"complete"`              // stopped with every commit in the bucket
-	FenceAfter float64   `json:"fence_after_seconds,omitempty"`
-	Alarms     []Alarm   `json:"alarms,omitempty"`
+	Version int       `json:"version"`
+	ID      string    `json:"id,omitempty"` // never repeats
+	Time    time.Time `json:"time"`
+	State   State     `json:"state"`
+	Alarms  []Alarm   `json:"alarms,omitempty"`
 
-	ID          string     `json:"id,omitempty"` // never repeats
-	Period      float64    `json:"period_seconds,omitempty"`
-	Poll        float64    `json:"poll_seconds,omitempty"` // between the owner's checks for claims
-	StopTimeout float64    `json:"stop_timeout_seconds,omitempty"`
-	Verified    []Verified `json:"verified,omitempty"`
+	Progress
+	Terms
+	Application
+	Ending
+}
 
-	Renewal    bool `json:"renewal,omitempty"`            // the lease of FenceAfter is renewed only by heartbeats
-	Entering   bool `json:"entering,omitempty"`           // written before the application starts, or while it is paused
-	Waiting    bool `json:"waiting,omitempty"`            // stopped by a claim, and resumes if that promotion fails
-	Probation  bool `json:"probation,omitempty"`          // hands the database back if the application fails now
-	HandedBack bool `json:"handed_back,omitempty"`        // it did
-	Crashed    bool `json:"application_failed,omitempty"` // stopped because the application exited with an error
+// Progress is how much of the epoch is in the bucket.
+type Progress struct {
+	TXID       uint64     `json:"txid"`                        // read back from the bucket
+	Through    time.Time  `json:"replicated_through,omitzero"` // every earlier commit is in the bucket
+	Lag        float64    `json:"lag_seconds"`
+	Revision   int64      `json:"revision"`              // of the primary's file; older copies have a lower one
+	Checkpoint int64      `json:"checkpointed_revision"` // the least revision of that file without its WAL
+	Verified   []Verified `json:"verified,omitempty"`
+	Streams    []Stream   `json:"files,omitempty"`      // of a directory
+	NeedsBase  bool       `json:"linked,omitempty"`     // a restore may need the files of an earlier epoch
+	FirstTXID  uint64     `json:"first_txid,omitempty"` // earlier increments were deleted, so a listing may skip them
+	Indexed    bool       `json:"indexed,omitempty"`    // the hosts are listed in the index
+}
 
-	OtherWriter  bool `json:"other_writer,omitempty"`  // it would be complete, but another program can still write to the file
-	Sealed       bool `json:"sealed,omitempty"`        // complete, and no program can add a commit
-	FilesStored  bool `json:"files_stored,omitempty"`  // stopped with every file beside the databases in the bucket
-	LeftWritable bool `json:"left_writable,omitempty"` // stopped without a seal, because it expected no successor
-
-	NeedsBase bool `json:"linked,omitempty"` // a restore may need the files of an earlier epoch
-
-	// UsualLease is set while the owner has no standby, and therefore a longer lease. It falls to this one when a standby appears.
+// Terms say how long another host must wait for the owner.
+type Terms struct {
+	Period      float64 `json:"period_seconds,omitempty"`
+	Poll        float64 `json:"poll_seconds,omitempty"` // between the owner's checks for claims
+	StopTimeout float64 `json:"stop_timeout_seconds,omitempty"`
+	Automatic   bool    `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
+	Renewal     bool    `json:"renewal,omitempty"`   // the lease is renewed only by heartbeats
+	Link        *Link   `json:"link,omitempty"`
+	// UsualLease is set by a lone host, which holds no lease. It takes this one when another host appears.
 	UsualLease float64 `json:"usual_lease_seconds,omitempty"`
-
-	FirstTXID uint64 `json:"first_txid,omitempty"` // earlier increments were deleted, so a listing may skip them
-	Indexed   bool   `json:"indexed,omitempty"`    // the hosts are listed in the index
-
-	Exits      Exits `json:"application_exits,omitzero"`
-	Unanswered bool  `json:"application_starting,omitempty"` // it has yet to answer --health-url for the first time
-
-	Automatic bool      `json:"automatic,omitempty"` // the owner runs `holdfast sqlite run`
-	Resigned  bool      `json:"resigned,omitempty"`  // stopped because it could not work, and waits for a standby
-	Promises  *Promises `json:"promises,omitempty"`  // only of 1.0 and earlier
-	Streams   []Stream  `json:"files,omitempty"`     // of a directory
-
-	Link *Link `json:"link,omitempty"`
-
 	// Steady says that the current standby answers on the link and could lead. Both hosts then write less often.
 	Steady bool `json:"steady,omitempty"`
+
+	// A heartbeat without a Link has stored its lease in one of these.
+	FenceAfter float64 `json:"fence_after_seconds,omitempty"`
+	Promised   struct {
+		Lease float64 `json:"lease_seconds"`
+	} `json:"promises,omitzero"`
+}
+
+// Application is the state of the owner's application.
+type Application struct {
+	Supervised bool  `json:"supervised"`                     // the primary can stop it
+	Entering   bool  `json:"entering,omitempty"`             // it has yet to start, or is paused
+	Unanswered bool  `json:"application_starting,omitempty"` // it has yet to answer --health-url for the first time
+	Probation  bool  `json:"probation,omitempty"`            // the owner hands the database back if it fails now
+	Exits      Exits `json:"application_exits,omitzero"`
+}
+
+// Ending says how the owner has stopped.
+type Ending struct {
+	Complete     bool `json:"complete"`                     // with every commit in the bucket
+	OtherWriter  bool `json:"other_writer,omitempty"`       // it would be complete, but another program can still write to the file
+	Sealed       bool `json:"sealed,omitempty"`             // complete, and no program can add a commit
+	FilesStored  bool `json:"files_stored,omitempty"`       // with every file beside the databases in the bucket
+	LeftWritable bool `json:"left_writable,omitempty"`      // without a seal, because it expected no successor
+	Waiting      bool `json:"waiting,omitempty"`            // by a claim, and it resumes if that promotion fails
+	HandedBack   bool `json:"handed_back,omitempty"`        // during its probation
+	Crashed      bool `json:"application_failed,omitempty"` // because the application exited with an error
+	Resigned     bool `json:"resigned,omitempty"`           // because it could not work, and it waits for a standby
 }
 
 // HasNews reports whether the heartbeat says more than that the application runs and all is well.
@@ -108,13 +123,10 @@ func (h Heartbeat) Lease() time.Duration {
 	if h.Link != nil {
 		return Seconds(h.Link.Lease)
 	}
-	if h.Promises != nil {
-		return Seconds(h.Promises.Lease)
-	}
-	return Seconds(h.FenceAfter)
+	return Seconds(max(h.FenceAfter, h.Promised.Lease))
 }
 
-// Alone reports whether the owner has the long lease of a host without standbys.
+// Alone reports whether the owner is a lone host. Lease is then the silence after which another host may replace it.
 func (h Heartbeat) Alone() bool { return h.UsualLease > 0 }
 
 // Seconds converts a heartbeat's field.

@@ -50,7 +50,6 @@ type Report struct {
 	Node      string    `json:"node"`
 	Role      string    `json:"role"`
 	Automatic bool      `json:"automatic"`
-	Address   string    `json:"address,omitempty"` // only of 1.0 and earlier
 	Position
 	Lag     float64 `json:"lag_seconds"`
 	Blocker string  `json:"blocker,omitempty"` // why it could not take over
@@ -223,7 +222,7 @@ func (s Sighting) blocker(e *Epoch, beat Heartbeat) string {
 	case !s.Async, beat.named().Node != "" && beat.named().Node != s.Node:
 		return "commits do not wait for it yet"
 	case beat.Alone():
-		return "the primary has yet to shorten the lease that it had without standbys"
+		return "the primary was a lone host, and has yet to take its lease"
 	}
 	return ""
 }

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -38,7 +37,7 @@ func TestReleasedLease(t *testing.T) {
 }
 
 // The primary of a directory and its standby ran with notifications, and were killed. Up to 1.0 they
-// gave promises, and since 1.1 they have a link.
+// gave promises, which only running hosts of that release used. Since 1.1 they have a link.
 func TestReleasedDirectoryRecords(t *testing.T) {
 	const dir = "sqlite-directory/bucket/"
 	released.EachWith(t, "sqlite-directory", func(t *testing.T, release released.Release) {
@@ -49,7 +48,7 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 			t.Fatalf("current epoch %+v", e)
 		}
 		released.Decode[Epoch](t, release.Read(t, dir+epochKey(1)))
-		released.Decode[Heartbeat](t, release.Read(t, dir+heartbeatKey(1)))
+		released.Decode[Heartbeat](t, release.Read(t, dir+heartbeatKey(1)), "promises.primary", "promises.roster")
 		beat := must(r.Heartbeat(ctx, e))
 		if len(beat.Streams) != 2 || beat.Lease() == 0 {
 			t.Fatalf("heartbeat %+v", beat)
@@ -57,7 +56,7 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 
 		namesStandby := func(report Report) bool {
 			if release.Before(released.V1_1) {
-				return beat.Promises != nil && slices.Contains(beat.Promises.Roster, report.Node+"@"+report.Address)
+				return beat.Link == nil
 			}
 			standby := must(r.Standby(ctx, e))
 			return standby.Current && standby.Node == report.Node && beat.Link != nil && beat.Link.Standby.Log == standby.Log
@@ -68,7 +67,7 @@ func TestReleasedDirectoryRecords(t *testing.T) {
 			t.Fatalf("reports %+v, notifiers %+v", reports, notifiers)
 		}
 		for _, report := range reports {
-			released.Decode[Report](t, release.Read(t, dir+hostKey(report.Node)))
+			released.Decode[Report](t, release.Read(t, dir+hostKey(report.Node)), "address")
 			if report.Node == e.Node {
 				continue
 			}

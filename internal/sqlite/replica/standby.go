@@ -42,13 +42,6 @@ type Link struct {
 // IsOutdated reports whether the primary has an earlier LinkVersion, or no link. l may be nil.
 func (l *Link) IsOutdated() bool { return l == nil || l.Version < LinkVersion }
 
-// Promises is the part of a heartbeat of 1.0 that says that other hosts may extend the lease.
-type Promises struct {
-	Lease   float64  `json:"lease_seconds"`
-	Primary string   `json:"primary"`
-	Roster  []string `json:"roster,omitempty"`
-}
-
 // Standby is a primary's record of the standby to which it streams. The zero Standby names none.
 type Standby struct {
 	Version int    `json:"version,omitempty"`

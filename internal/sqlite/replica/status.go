@@ -330,7 +330,7 @@ func PrimaryAlarms(e *Epoch, beat Heartbeat) []Alarm {
 	default:
 		message = fmt.Sprintf("no heartbeat from %s for %s: it is down or cannot reach the bucket", e.Host, age)
 		if beat.Alone() {
-			message += fmt.Sprintf(". It had no standby, so a host that replaces it waits for its lease of %s", beat.Lease())
+			message += fmt.Sprintf(". It was the only host, so an empty one replaces it after %s without a heartbeat", beat.Lease())
 		}
 	}
 	return append(beat.Exits.Alarms(), Alarm{alarm.SQLiteNoPrimary, message})

@@ -3,6 +3,7 @@ package routine
 
 import (
 	"context"
+	"math"
 	"net/http"
 	"slices"
 	"sync"
@@ -133,4 +134,101 @@ func Start(f func() error) (result func() error) {
 		<-done
 		return err
 	}
+}
+
+// Turns limits how many jobs begin at once. A job that takes longer than turnLength makes room for the next, so that a stuck one stops no other.
+type Turns chan struct{}
+
+const turnLength = time.Second
+
+// NewTurns lets n jobs run.
+func NewTurns(n int) Turns { return make(Turns, n) }
+
+// Take waits for a turn. It reports false if ctx ends first. Otherwise the caller must call done.
+func (t Turns) Take(ctx context.Context) (done func(), ok bool) {
+	select {
+	case t <- struct{}{}:
+	case <-ctx.Done():
+		return nil, false
+	}
+	release := sync.OnceFunc(func() { <-t })
+	overdue := time.AfterFunc(turnLength, release)
+	return func() {
+		overdue.Stop()
+		release()
+	}, true
+}
+
+// Each calls f for every item, in turns of n, and returns when all calls have.
+func Each[T any](n int, items []T, f func(T)) {
+	turns := NewTurns(n)
+	var calls sync.WaitGroup
+	for _, item := range items {
+		done, _ := turns.Take(context.Background())
+		calls.Go(func() {
+			defer done()
+			f(item)
+		})
+	}
+	calls.Wait()
+}
+
+// Lock is a mutex for code that waits while it holds it. A wait for a sync.Mutex would stop the simulator's clock.
+type Lock chan struct{}
+
+func NewLock() Lock { return make(Lock, 1) }
+
+func (l Lock) Lock()   { l <- struct{}{} }
+func (l Lock) Unlock() { <-l }
+
+// Forever is a pause that only a signal ends.
+const Forever = time.Duration(math.MaxInt64)
+
+// Requests lets jobs give up the requests that an outage has swallowed. It is safe for concurrent use.
+type Requests struct {
+	mu      sync.Mutex
+	current context.Context // nil until a request needs it
+	abandon func()
+}
+
+// Begin returns the context of a request.
+func (r *Requests) Begin(ctx context.Context) (request context.Context, end func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.current == nil {
+		r.current, r.abandon = context.WithCancel(context.Background())
+	}
+	return Within(ctx, r.current)
+}
+
+// Abandon ends every request that has begun.
+func (r *Requests) Abandon() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.current != nil {
+		r.abandon()
+		r.current = nil
+	}
+}
+
+// Within returns a context that ends with either of two.
+func Within(ctx, limit context.Context) (_ context.Context, end func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(limit, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// Rotation deals a long list out over many calls, so that a routine check costs about the same for any length.
+type Rotation[T any] struct{ next int }
+
+// Next returns up to n items, from where the last call has stopped.
+func (r *Rotation[T]) Next(all []T, n int) (some []T) {
+	for range min(n, len(all)) {
+		r.next = (r.next + 1) % len(all)
+		some = append(some, all[r.next])
+	}
+	return some
 }

@@ -21,15 +21,22 @@ import (
 type Source interface {
 	// Begin has the commits from now on appended to s. It may be called again until it succeeds.
 	Begin(s *Session) error
-	// Poll appends the commits that have passed no gate.
-	Poll(s *Session)
-	// Admit appends the commit that w ends, if any, and returns the result of Session.Await. s is nil without a standby.
-	Admit(s *Session, w gate.Write) bool
+	// Poll appends the commits that have passed no gate. It reports whether more may follow without a call of Sender.PollSoon.
+	Poll(s *Session) (isBusy bool)
+	// Record appends the commit that w ends, if any, and says what the write must wait for. s is nil without a standby.
+	Record(s *Session, w gate.Write) Ticket
 	// Settled returns the last record up to which other connections can see every commit.
 	// ok is false while a commit that was under way at Begin may be missing.
 	Settled(s *Session) (sequence uint64, ok bool)
 	// Flush makes every commit durable on this host.
 	Flush() error
+}
+
+// Ticket is what a write waits for.
+type Ticket struct {
+	// Sequence is the last record of its commit, or failover.Uncovered. It is 0 if the write need not wait.
+	Sequence uint64
+	Done     func() // is called after the wait; optional
 }
 
 // Config is what a Sender needs of its primary.
@@ -46,6 +53,8 @@ type Config struct {
 	RequireNoClaim func(context.Context) error
 	// Replace has the bucket's data replaced by a snapshot in a new epoch, and returns the epoch that is to be left.
 	Replace func(*commitlog.Disagreement) (epoch uint64)
+	// Accept returns once a host may become the standby, which none may beside a lone primary.
+	Accept func(context.Context) error
 	// Epoch returns the number of the current epoch.
 	Epoch func() uint64
 	// Changed is called when the result of Describe may have.
@@ -55,38 +64,43 @@ type Config struct {
 // Sender is the primary's end, for one run. It stands between the Keeper and the lease. It is safe for concurrent use.
 type Sender struct {
 	Config
-	recordNow routine.Signal
-	recordKey failover.Instant // only one goroutine at a time writes records
-	probes    int              // and sends these
-	jobs      sync.WaitGroup
-	lookups   chan struct{} // a lock for reading a stranger's report
+	recordNow, pollNow routine.Signal
+	recordKey          failover.Instant // only one goroutine at a time writes records
+	probes             int              // and sends these
+	jobs               sync.WaitGroup
+	lookups            chan struct{} // a lock for reading a stranger's report
 
 	// A renewal takes mu, so nothing may use a file or the log while it holds mu.
-	mu          sync.Mutex
-	quorum      failover.Quorum
-	until       failover.Instant
-	source      Source
-	life        context.Context // nil until Start
-	end         func()
-	admitting   context.Context // from Start until Stop
-	stop        func()
-	session     *Session
-	changed     chan struct{} // is closed and replaced
-	stopped     bool          // no further commit may pass
-	gaps        [2]error      // by Safeguard
-	ungated     uint64
-	bypassed    time.Time         // when the last ungated commit was found
-	disputed    map[string]uint64 // the epoch in which each log was reported, by its ID
-	keys        map[string]string // of the standbys, by node
-	steady      replica.Position  // see SetSteady
-	wanted      Rank              // of a standby for which the session was ended
-	wantedUntil failover.Instant
+	mu        sync.Mutex
+	quorum    failover.Quorum
+	until     failover.Instant
+	source    Source
+	life      context.Context // nil until Start
+	end       func()
+	admitting context.Context // from Start until Stop
+	stop      func()
+	session   *Session
+	changed   chan struct{} // is closed and replaced
+	stopped   bool          // no further commit may pass
+	gaps      [2]error      // by Safeguard
+	ungated   uint64
+	bypassed  time.Time         // when the last ungated commit was found
+	disputed  map[string]uint64 // the epoch in which each log was reported, by its ID
+	keys      map[string]string // of the standbys, by node
+	steady    replica.Position  // see SetSteady
+	wanted    vacancy
+}
+
+// vacancy keeps the session free for a better standby, for which the last one was ended.
+type vacancy struct {
+	rank  Rank
+	until failover.Instant
 }
 
 // NewSender returns a sender that only passes the lease on.
 func NewSender(c Config) *Sender {
 	return &Sender{
-		Config: c, quorum: failover.Quorum{Lease: c.LinkLease}, recordNow: routine.NewSignal(), lookups: make(chan struct{}, 1),
+		Config: c, quorum: failover.Quorum{Lease: c.LinkLease}, recordNow: routine.NewSignal(), pollNow: routine.NewSignal(), lookups: make(chan struct{}, 1),
 		changed: make(chan struct{}), keys: map[string]string{}, disputed: map[string]uint64{}, end: func() {}, stop: func() {},
 	}
 }
@@ -108,11 +122,11 @@ func (s *Sender) Start(source Source) {
 
 // Admitting returns a context that ends with Stop, or nil before Start.
 func (s *Sender) Admitting() (ctx context.Context) {
-	s.read(func() { ctx = s.admitting })
+	s.locked(func() { ctx = s.admitting })
 	return ctx
 }
 
-// Stop ends the stream, after which no commit passes. The standby keeps hearing from this host until Close.
+// Stop ends the shipping, after which no commit passes. The standby keeps hearing from this host until Close.
 func (s *Sender) Stop() {
 	s.update(func() {
 		s.stopped = true
@@ -122,7 +136,7 @@ func (s *Sender) Stop() {
 
 // spawn starts a job that Close waits for, unless that was called.
 func (s *Sender) spawn(job func()) {
-	s.read(func() {
+	s.locked(func() {
 		if s.life.Err() == nil {
 			s.jobs.Go(job)
 		}
@@ -159,7 +173,8 @@ func (s *Sender) update(change func()) {
 	s.changed = make(chan struct{})
 }
 
-func (s *Sender) read(look func()) {
+// locked runs what the quorum and the waiters need not learn of.
+func (s *Sender) locked(look func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	look()
@@ -188,25 +203,29 @@ func (s *Sender) Renew(until failover.Instant) { s.update(func() { s.quorum.Rene
 // Shorten implements failover.Holder.
 func (s *Sender) Shorten(until failover.Instant) { s.update(func() { s.quorum.Shortened(until) }) }
 
-// Admit implements gate.Admit. It also holds a write while the lease has expired, for the programs that no guard pauses.
-func (s *Sender) Admit(w gate.Write) bool {
-	var session *Session
-	var source Source
-	var stopped bool
+// AwaitLease returns the session, which is nil without a standby, once the lease lets a write pass. That holds
+// the programs that no guard pauses. It reports false if no write may pass again.
+func (s *Sender) AwaitLease() (session *Session, mayPass bool) {
 	s.await(context.Background(), func() bool {
-		session, source, stopped = s.session, s.source, s.stopped
-		return stopped || s.until == 0 || s.Clock() < s.until
+		session, mayPass = s.session, !s.stopped
+		return s.stopped || s.until == 0 || s.Clock() < s.until
 	})
-	if stopped || source == nil {
-		return !stopped
-	}
-	return source.Admit(session, w)
+	return session, mayPass
+}
+
+// PollSoon says that the source may have new commits. It never waits.
+func (s *Sender) PollSoon() { s.pollNow.Send() }
+
+// HasSession reports whether a standby is connected, or the bucket may name one.
+func (s *Sender) HasSession() (has bool) {
+	s.locked(func() { has = s.session != nil || s.quorum.Stored().Log != "" })
+	return has
 }
 
 // Confirm returns once the standby, if there is one, has every commit so far. It reports false if ctx or the run ends first.
 func (s *Sender) Confirm(ctx context.Context) bool {
 	var session *Session
-	s.read(func() { session = s.session })
+	s.locked(func() { session = s.session })
 	if session == nil {
 		return true
 	}
@@ -226,7 +245,7 @@ const (
 // Protect records why a safeguard does not hold, or nil if it does. The first reason stands until then.
 func (s *Sender) Protect(safeguard Safeguard, gap error) {
 	var news bool
-	s.read(func() { news = (gap == nil) != (s.gaps[safeguard] == nil) })
+	s.locked(func() { news = (gap == nil) != (s.gaps[safeguard] == nil) })
 	if !news {
 		return
 	}
@@ -247,9 +266,9 @@ func (s *Sender) gap() error { return cmp.Or(s.gaps[:]...) }
 // ErrAsynchronous is the gap that the user has chosen.
 var ErrAsynchronous = errors.New("it runs with --async")
 
-// Describe adds the state of the stream to a heartbeat's link.
+// Describe adds the state of the session to a heartbeat's link.
 func (s *Sender) Describe(l *replica.Link) {
-	s.read(func() {
+	s.locked(func() {
 		l.Version = wireVersion
 		l.Standby, l.Ungated, l.Renewal = s.quorum.Stored(), s.ungated, s.LinkLease.Seconds()
 		if s.session != nil && s.session.standby.Log == l.Standby.Log {
@@ -263,19 +282,19 @@ func (s *Sender) Describe(l *replica.Link) {
 
 // HasCurrentStandby reports whether the bucket is known to name one.
 func (s *Sender) HasCurrentStandby() (current bool) {
-	s.read(func() { current = s.quorum.Stored().Current })
+	s.locked(func() { current = s.quorum.Stored().Current })
 	return current
 }
 
 // MayHaveCurrentStandby reports whether a claimant could read that there is one.
 func (s *Sender) MayHaveCurrentStandby() (may bool) {
-	s.read(func() { may = s.session != nil && !s.quorum.Released(s.session.standby.Log, failover.Uncovered) })
+	s.locked(func() { may = s.session != nil && !s.quorum.Released(s.session.standby.Log, failover.Uncovered) })
 	return may
 }
 
 // Stalled is failover.Quorum.Stalled.
 func (s *Sender) Stalled() (stalled bool) {
-	s.read(func() { stalled = s.quorum.Stalled() })
+	s.locked(func() { stalled = s.quorum.Stalled() })
 	return stalled
 }
 
@@ -327,7 +346,7 @@ func (s *Sender) awaitBucketLease(ctx context.Context) {
 // probe asks the bucket for an answer if the quorum needs one. After a failure, the next tick tries again.
 func (s *Sender) probe(ctx context.Context) {
 	var needed bool
-	s.read(func() { needed = s.quorum.NeedsProbe() })
+	s.locked(func() { needed = s.quorum.NeedsProbe() })
 	if !needed {
 		return
 	}

@@ -24,7 +24,7 @@ const rankPatience = 3 * time.Second
 // Serve answers a connection whose other end has proved that it has key. The caller closes it afterwards.
 func (s *Sender) Serve(conn net.Conn, key string) {
 	var life context.Context
-	s.read(func() { life = s.life })
+	s.locked(func() { life = s.life })
 	if life == nil || life.Err() != nil {
 		return
 	}
@@ -39,17 +39,20 @@ func (s *Sender) Serve(conn net.Conn, key string) {
 	var session *Session
 	var host string
 	var resumes bool
-	s.read(func() { resumes = s.session.isResumedBy(h) })
+	s.locked(func() { resumes = s.session.isResumedBy(h) })
 	wantsSession := !h.Probe && (resumes || h.Rank > CannotReceive || h.Dispute != nil)
 	if err == nil && wantsSession && !resumes {
 		host, err = s.authenticate(life, h.Node, key)
+	}
+	if err == nil && wantsSession {
+		err = s.Accept(life)
 	}
 	if err != nil {
 		w.Refused = err.Error()
 	} else if wantsSession && s.settleDispute(h) && (resumes || h.Rank > CannotReceive) {
 		s.update(func() {
 			if !resumes || s.session.isResumedBy(h) { // the secret proves nothing once its session has ended
-				session = s.admit(conn, h, host, key, &w)
+				session = s.greet(conn, h, host, key, &w)
 			}
 		})
 		s.recordNow.Send()
@@ -69,7 +72,7 @@ func (s *Sender) settleDispute(h hello) bool {
 	}
 	var epoch uint64
 	var known bool
-	s.read(func() { epoch, known = s.disputed[h.Log] })
+	s.locked(func() { epoch, known = s.disputed[h.Log] })
 	if known {
 		return s.Epoch() > epoch
 	}
@@ -89,7 +92,7 @@ func (s *Sender) settleDispute(h hello) bool {
 // It remembers the key, because a spare asks every second.
 func (s *Sender) authenticate(ctx context.Context, node, key string) (host string, err error) {
 	var known bool
-	s.read(func() { host, known = s.keys[node+" "+key] })
+	s.locked(func() { host, known = s.keys[node+" "+key] })
 	if known {
 		return host, nil
 	}
@@ -111,7 +114,7 @@ func (s *Sender) authenticate(ctx context.Context, node, key string) (host strin
 	if len(reports) == 0 || reports[0].Key != key {
 		return "", errors.New("the bucket has no report with this host's key, which needs write access")
 	}
-	s.read(func() { s.keys[node+" "+key] = reports[0].Host })
+	s.locked(func() { s.keys[node+" "+key] = reports[0].Host })
 	return reports[0].Host, nil
 }
 
@@ -120,21 +123,21 @@ func (s *Session) isResumedBy(h hello) bool {
 	return s != nil && subtle.ConstantTimeCompare([]byte(h.Secret), []byte(s.secret)) == 1
 }
 
-// admit returns the session that the connection carries, if any, and fills in the welcome. The caller holds s.mu.
-func (s *Sender) admit(conn net.Conn, h hello, host, key string, w *welcome) *Session {
+// greet returns the session that the connection carries, if any, and fills in the welcome. The caller holds s.mu.
+func (s *Sender) greet(conn net.Conn, h hello, host, key string, w *welcome) *Session {
 	session, now := s.session, s.Clock()
 	switch {
 	case s.source == nil:
 		w.Spare = "the primary runs without --exec, so it streams no commits"
 		return nil
-	case s.stopped, session == nil && h.Rank < s.wanted && now < s.wantedUntil:
+	case s.stopped, session == nil && h.Rank < s.wanted.rank && now < s.wanted.until:
 		return nil
 	case session == nil:
 		session = s.join(replica.Standby{Host: host, Node: h.Node, Log: rand.Text()})
 	case session.standby.Node != h.Node:
 		w.Spare = fmt.Sprintf("it is a spare, because commits wait for %s", session.standby.Host)
 		if h.Rank > session.rank && now-session.rankedAt > rankPatience && s.quorum.HasBucketLease(now) {
-			s.wanted, s.wantedUntil, session.cause = h.Rank, now+rankPatience, fmt.Errorf("%s is better able to take over", host)
+			s.wanted, session.cause = vacancy{h.Rank, now + rankPatience}, fmt.Errorf("%s is better able to take over", host)
 			s.quorum.Break()
 		}
 		return nil
@@ -212,7 +215,7 @@ func (s *Session) write(ctx context.Context, conn net.Conn, last uint64) {
 	defer func() { _ = conn.Close() }()
 	for {
 		var parts [][]byte
-		s.sender.read(func() {
+		s.sender.locked(func() {
 			if s.pingDue {
 				ping := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Ping, Sent: int64(s.sender.Clock()), Current: s.told.Current, Named: s.told.Log != ""}}
 				ping.Uploaded, ping.Reading = s.sender.steady, !s.sender.stopped && !s.sender.quorum.GivingUp()

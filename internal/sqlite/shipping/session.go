@@ -19,15 +19,16 @@ const (
 	window = 1 << 20
 	// pollPeriod is the time between two looks for commits that have passed no gate.
 	pollPeriod = 20 * time.Millisecond
+	idlePoll   = time.Second // the same while no database is awake
 	// A mark lets the standby drop the records that the bucket has. It costs a listing.
 	markBytes  = 8 << 20
 	markPeriod = time.Minute
 )
 
 // ErrEnded means that the session or the run has ended.
-var ErrEnded = errors.New("the stream has ended")
+var ErrEnded = errors.New("the session has ended")
 
-// Session is the stream to one commit log. It outlasts a connection. It is safe for concurrent use.
+// Session ships commits to one commit log. It outlasts a connection. It is safe for concurrent use.
 type Session struct {
 	sender  *Sender
 	standby replica.Standby
@@ -77,15 +78,23 @@ func (s *Session) Append(r *commitlog.Record) (sequence uint64, err error) {
 
 // Sent returns the sequence number of the last record.
 func (s *Session) Sent() (sequence uint64) {
-	s.sender.read(func() { sequence = s.dropped + uint64(len(s.backlog)) })
+	s.sender.locked(func() { sequence = s.dropped + uint64(len(s.backlog)) })
 	return sequence
 }
 
-// Await returns true once the commit that ends with a record may return, and false if it never may.
+// Redeem returns true once the write with a ticket may continue, and false if it never may. s may be nil.
+func (s *Session) Redeem(t Ticket) bool {
+	if t.Done != nil {
+		defer t.Done()
+	}
+	return s == nil || t.Sequence == 0 || s.await(t.Sequence)
+}
+
+// await returns true once the commit that ends with a record may return, and false if it never may.
 // A commit that the standby cannot get waits with failover.Uncovered.
-func (s *Session) Await(sequence uint64) bool {
+func (s *Session) await(sequence uint64) bool {
 	released := s.awaitWithin(context.Background(), sequence)
-	s.sender.read(func() {
+	s.sender.locked(func() {
 		if sequence <= s.dropped {
 			s.confirmed = max(s.confirmed, sequence)
 		}
@@ -130,7 +139,7 @@ func (s *Session) Unprotect(gap error) { s.sender.Protect(Gate, gap) }
 
 // CountUngated records that a program has committed without waiting. The next record tells the standby.
 func (s *Session) CountUngated() {
-	s.sender.read(func() {
+	s.sender.locked(func() {
 		s.sender.ungated++
 		s.sender.bypassed = time.Now()
 	})
@@ -149,15 +158,23 @@ func (s *Session) readCommits() {
 		}
 	}
 	s.sender.spawn(s.sendMarks)
-	routine.Every(s.reading, pollPeriod, func() { source.Poll(s) })
+	for wait.Sleep(s.reading, pollPeriod) {
+		if !source.Poll(s) {
+			s.sender.pollNow.Await(s.reading, idlePoll)
+		}
+	}
 }
 
 // sendMarks tells the standby what the bucket has. The first mark joins the log to the bucket's data.
 func (s *Session) sendMarks() {
 	var marked time.Time
-	for pause := time.Duration(0); wait.Sleep(s.reading, pause); pause = failover.PingPeriod {
+	for pause := time.Duration(0); wait.Sleep(s.reading, pause); {
 		var unmarked int
-		s.sender.read(func() { unmarked = s.unmarked })
+		s.sender.locked(func() { unmarked = s.unmarked })
+		pause = failover.PingPeriod
+		if unmarked == 0 && !marked.IsZero() {
+			pause = idlePoll
+		}
 		if due := marked.IsZero() || unmarked > markBytes || unmarked > 0 && time.Since(marked) > markPeriod; !due {
 			continue
 		}
@@ -170,7 +187,7 @@ func (s *Session) sendMarks() {
 			wait.Sleep(s.reading, time.Second)
 			continue
 		}
-		s.sender.read(func() { s.unmarked -= unmarked })
+		s.sender.locked(func() { s.unmarked -= unmarked })
 		mark := commitlog.Record{Header: commitlog.Header{Kind: commitlog.Mark, Covered: covered, Uploaded: uploaded}}
 		if _, err := s.Append(&mark); err != nil {
 			return

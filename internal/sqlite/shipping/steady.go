@@ -7,22 +7,22 @@ import (
 
 // HasFitStandby reports whether the current standby answers promptly, and says that it could lead.
 func (s *Sender) HasFitStandby() (fit bool) {
-	s.read(func() { fit = s.quorum.Steady() && s.session != nil && s.session.rank >= NeedsPromotion && !s.stopped })
+	s.locked(func() { fit = s.quorum.Steady() && s.session != nil && s.session.rank >= NeedsPromotion && !s.stopped })
 	return fit
 }
 
 // HasBucketLease is failover.Quorum.HasBucketLease.
 func (s *Sender) HasBucketLease() (has bool) {
-	s.read(func() { has = s.quorum.HasBucketLease(s.Clock()) })
+	s.locked(func() { has = s.quorum.HasBucketLease(s.Clock()) })
 	return has
 }
 
 // SetSteady has the pings say that the primary is steady, and which upload it has read back last. The zero position ends that.
-func (s *Sender) SetSteady(uploaded replica.Position) { s.read(func() { s.steady = uploaded }) }
+func (s *Sender) SetSteady(uploaded replica.Position) { s.locked(func() { s.steady = uploaded }) }
 
 // IsSteady reports whether the pings say so.
 func (s *Sender) IsSteady() (steady bool) {
-	s.read(func() { steady = s.steady.TXID > 0 })
+	s.locked(func() { steady = s.steady.TXID > 0 })
 	return steady
 }
 

@@ -28,8 +28,10 @@ func (s *Standby) history(ctx context.Context) (replica.History, error) {
 
 // poll fetches the next increments by name, which needs no listing. Less often it surveys the bucket.
 func (s *Standby) poll(ctx context.Context) error {
-	if err := s.copy.CheckFile(ctx, false); err != nil {
-		return err
+	if !s.copy.Usable() || s.isDue(&s.checks.files) {
+		if err := s.copy.CheckFile(ctx, false); err != nil {
+			return err
+		}
 	}
 	if uploaded, steady := s.Receiver.Steady(); steady && s.followsPings(uploaded) {
 		if time.Since(s.listed) >= host.SteadyList {

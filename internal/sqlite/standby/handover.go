@@ -29,7 +29,9 @@ func (s *Standby) fenceWriter(ctx context.Context, claim *replica.Epoch, success
 	s.fence()
 	right = s.rightIn(*succession, request.AllowDataLoss)
 	fenced = verdict == failover.Safe && !succession.LeaseIsOthers(s.Candidate(succession.Writer))
-	return right, fenced, s.requireRight(ctx, *succession, right, fenced, request)
+	err = s.requireRight(ctx, *succession, right, fenced, request)
+	mayStillRun := succession.Beat.Alone() && succession.Beat.State != replica.Stopped && succession.Writer.Node != s.Dir.Node
+	return right, fenced && !mayStillRun, err
 }
 
 func (s *Standby) fence() {
@@ -48,7 +50,7 @@ func (s *Standby) requireRight(ctx context.Context, succession failover.Successi
 		return nil
 	case request.Planned:
 		return errUnconfirmed(old)
-	case !fenced || right == failover.IsLone:
+	case !fenced, right == failover.IsLone, succession.Beat.Alone():
 		if err := s.RequireSilent(ctx, old, succession.Beat); err != nil {
 			return err
 		}

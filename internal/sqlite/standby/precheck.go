@@ -110,7 +110,7 @@ func (s *Standby) prepareFailover(ctx context.Context, h replica.History) error 
 		return s.copy.Hold() // drain catches up while the link lease runs out
 	case !due:
 		return errNotDue
-	case right == failover.IsLone && s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil:
+	case (right == failover.IsLone || succession.Beat.Alone()) && s.RequireSilent(ctx, succession.Writer, succession.Beat) != nil:
 		return errNotDue
 	}
 	if _, err := s.catchUp(ctx, h); err != nil {
@@ -152,8 +152,8 @@ func (s *Standby) canLead(ctx context.Context) error {
 	if err := s.copy.CanLead(ctx); err != nil {
 		return err
 	}
-	if time.Since(s.programsChecked) > 2*time.Second { // a standby asks often
-		s.programsErr, s.programsChecked = s.Disk.CheckPrograms(ctx), time.Now()
+	if time.Since(s.checks.programs) > 2*time.Second { // a standby asks often
+		s.checks.programsErr, s.checks.programs = s.Disk.CheckPrograms(ctx), time.Now()
 	}
-	return s.programsErr
+	return s.checks.programsErr
 }

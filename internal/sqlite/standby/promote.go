@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
@@ -49,30 +50,38 @@ func FailedPromotion(err error) Reply {
 	return Reply{Error: err.Error(), Refused: errors.Is(err, errkind.ErrRefused) || errors.Is(err, replica.ErrClaimLost)}
 }
 
-// servePromotion returns at once if the promotion fails, and otherwise when the primary stops.
-func (s *Standby) servePromotion(ctx context.Context, request Request) (promoted bool, err error) {
+// servePromotion answers a request that fails. Otherwise the primary does. The outcome is role.Done while the host stays a standby.
+func (s *Standby) servePromotion(ctx context.Context, request Request) (role.Outcome, error) {
 	request.Replaces = cmp.Or(request.Replaces, s.Dir.Position.Epoch) // asked during the first restore
-	e, result, err := s.Promote(ctx, request)
-	answered := false
-	if promoted = err == nil; promoted {
-		err = s.TakeOver(ctx, e, result, func(p failover.Promotion) {
-			request.Reply <- Reply{Promotion: p}
-			answered = true
+	var answer sync.Once
+	fail := func(err error) {
+		answer.Do(func() {
+			err = cmp.Or(err, ctx.Err(), errors.New("the new primary stopped at once"))
+			if !errors.Is(err, errNotDue) {
+				s.Log.Error("promotion failed", "error", err)
+			}
+			request.Reply <- FailedPromotion(err)
 		})
 	}
-	if !answered {
-		err = cmp.Or(err, ctx.Err(), errors.New("the new primary stopped at once"))
-		if !errors.Is(err, errNotDue) {
-			s.Log.Error("promotion failed", "error", err)
-		}
+	e, result, err := s.Promote(ctx, request)
+	if err != nil {
+		fail(err)
 		s.surveyed, s.known = time.Time{}, replica.History{}
-		request.Reply <- FailedPromotion(err)
+		return role.Outcome{}, err
 	}
-	return promoted, err
+	s.tenure, err = s.TakeOver(ctx, e, result, func(p failover.Promotion) {
+		answer.Do(func() { request.Reply <- Reply{Promotion: p} })
+	})
+	if err != nil {
+		fail(err)
+		return role.Fail(err), err
+	}
+	s.tenure.Ended = fail
+	return role.Outcome{Event: role.Promoted}, nil
 }
 
-// TakeOver turns the standby's file, from which readers are locked out, into the primary's.
-func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failover.Promotion, done func(failover.Promotion)) error {
+// TakeOver turns the standby's file, from which readers are locked out, into the primary's. done is called once the application serves.
+func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failover.Promotion, done func(failover.Promotion)) (primary.Tenure, error) {
 	if s.promoted != nil {
 		s.promoted()
 	}
@@ -83,17 +92,17 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 		s.Notices.Promoted(result)
 	}
 	if err != nil {
-		return err
+		return primary.Tenure{}, err
 	}
 	s.closeLog()
 	bases := s.copy.Bases(s.Dir.Position)
 	if err := s.SavePrimary(0, s.Exec != ""); err != nil {
-		return err
+		return primary.Tenure{}, err
 	}
 	s.copy.Close()
 	s.vetBases(ctx, bases, result.Last)
 	var once sync.Once
-	return primary.RunPromoted(ctx, s.Host, primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Alone: result.Last.Alone(), Ready: func(silence error) {
+	return primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Ready: func(silence error) {
 		once.Do(func() {
 			if silence != nil {
 				result.Silence = silence.Error()
@@ -103,7 +112,7 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 			s.Log.Info("promoted", "epoch", e.Number, "lossless", result.Lossless, "replicated_through", result.Through)
 			done(result)
 		})
-	}})
+	}}, nil
 }
 
 // replay applies the commit log, and adds to result what became of the files beside the databases.

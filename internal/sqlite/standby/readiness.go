@@ -8,11 +8,33 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 )
 
+// checks has the times of the routine checks.
+type checks struct {
+	files, fitness, programs time.Time
+	programsErr              error
+}
+
+// isDue spaces a routine check of all databases by their number, so that it costs about the same for any. It moves last.
+// An update checks its own database, and a promotion all.
+func (s *Standby) isDue(last *time.Time) bool {
+	const databasesPerSecond = 16
+	if time.Since(*last) < time.Duration(s.copy.Databases()/databasesPerSecond)*time.Second {
+		return false
+	}
+	*last = time.Now()
+	return true
+}
+
 // assess records whether this standby could take over now.
 func (s *Standby) assess(ctx context.Context) {
 	unwritable := s.Disk.Writable()
 	s.update(func() { s.unwritable = unwritable != nil })
 	if !s.Automatic {
+		return
+	}
+	isFit := s.unfit == nil && unwritable == nil && s.copy.Usable() && s.restores == 0
+	if isFit && !s.isDue(&s.checks.fitness) {
+		s.update(func() { s.assessed = time.Now() })
 		return
 	}
 	err := s.copy.CheckFile(ctx, false)
@@ -41,7 +63,7 @@ func (s *Standby) waitingFor() string {
 	case !s.HasReported(): // until then, a primary that stops does not seal its file
 		return "its first report to reach the bucket"
 	case s.Automatic && view.Alone:
-		return "the primary to shorten the lease that it had without standbys"
+		return "the primary, which was a lone host, to take its lease"
 	case streams && !link.Named && link.Spare == "" && link.Err == nil:
 		return "the primary to name it as its standby"
 	}

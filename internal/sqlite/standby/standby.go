@@ -18,7 +18,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
+	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
@@ -33,6 +35,7 @@ type Standby struct {
 	promotions <-chan Request
 	copy       host.StandbyCopy
 	promoted   func()          // called when the file becomes the primary's; may be nil
+	tenure     primary.Tenure  // of the promotion that has ended the role
 	limit      uint64          // the last TXID of the file's epoch that is part of the history
 	surveyed   time.Time       // when the epochs were last read, or known to be unchanged
 	listed     time.Time       // the same, but a steady primary does not move it
@@ -43,16 +46,25 @@ type Standby struct {
 	deferred time.Time // since when it has left a promotion to fitter standbys
 	tended   time.Time // when tendSilence last read the succession
 
-	programsChecked time.Time
-	programsErr     error
+	checks checks
 
-	log      *commitlog.Contents     // of a promotion that is under way
-	tail     localfile.Tail          // what the file lacks of that
-	keepsLog bool                    // this host's log could not be verified, and the promotion goes on
 	told     *commitlog.Disagreement // the last one
 	stored   string                  // the ID of the log that it has put into the bucket
 	suspects atomic.Bool             // the link says that the primary is dead
 
+	logTail
+	report
+}
+
+// logTail is the commit log of a promotion that is under way.
+type logTail struct {
+	log      *commitlog.Contents
+	tail     localfile.Tail // what the file lacks of that
+	keepsLog bool           // this host's log could not be verified, and the promotion goes on
+}
+
+// report is what other goroutines may know of the standby.
+type report struct {
 	mu         sync.Mutex
 	position   replica.Position
 	ready      bool
@@ -89,13 +101,19 @@ func (s *Standby) update(change func()) {
 	change()
 }
 
-// Run runs a standby, and the primary that a promotion turns it into.
-func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
+// Run runs a standby until it is promoted, and then returns how the primary begins.
+func Run(ctx context.Context, n *host.Host, promotions <-chan Request) (primary.Tenure, role.Outcome) {
 	s := New(n)
 	defer s.Close()
 	s.promotions = promotions
+	outcome := s.run(ctx)
+	return s.tenure, outcome
+}
+
+func (s *Standby) run(ctx context.Context) role.Outcome {
+	n := s.Host
 	if _, err := s.history(ctx); err != nil { // wrong credentials are an error now, and an alarm later
-		return err
+		return role.Fail(err)
 	}
 	n.Stretched = 0
 	if reports, _ := n.Replica.Reports(ctx, []string{n.Dir.Node}); len(reports) > 0 && reports[0].Newcomer { // it was restarted while it waited
@@ -127,14 +145,14 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 			err = s.tendSilence(ctx)
 		}
 		if errors.Is(err, errkind.ErrRefused) {
-			return err
+			return role.Fail(err)
 		}
 		s.record(began, err)
 		if errors.Is(n.Disk.Writable(), statedir.ErrLost) {
-			return statedir.ErrLost
+			return role.Outcome{Event: role.StateLost, Err: statedir.ErrLost}
 		}
 		if n.Receiver.State().Copied {
-			return host.ErrCopied
+			return role.Outcome{Event: role.StateCopied, Err: host.ErrCopied}
 		}
 		s.assess(ctx)
 		pause := n.Interval - time.Since(began)
@@ -142,39 +160,40 @@ func Run(ctx context.Context, n *host.Host, promotions <-chan Request) error {
 			s.known = replica.History{}
 			s.surveyed, pause = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
 		}
-		if done, err := s.pause(ctx, pause, advice); done {
-			return err
+		if outcome := s.pause(ctx, pause, advice); outcome.Event != role.Done {
+			return outcome
 		}
 	}
 }
 
-// pause waits for d, and serves the promotions that are asked for meanwhile. done says that the host is no longer a standby.
-func (s *Standby) pause(ctx context.Context, d time.Duration, advice <-chan failover.Advice) (done bool, err error) {
+// pause waits for d, and serves the promotions that are asked for meanwhile. Any outcome but role.Done ends the role.
+func (s *Standby) pause(ctx context.Context, d time.Duration, advice <-chan failover.Advice) role.Outcome {
 	if d <= 0 { // a standby that is always behind must still take requests
 		d = time.Millisecond
 	}
 	for end, check := time.After(d), time.Tick(host.ReportPoll); ; {
 		select {
 		case <-ctx.Done():
-			return true, nil
+			return role.Outcome{Event: role.Stopped}
 		case <-end:
-			return false, nil
+			return role.Outcome{}
 		case <-check:
 			s.assess(ctx)
 		case request := <-s.promotions:
-			return s.servePromotion(ctx, request)
+			outcome, _ := s.servePromotion(ctx, request) // the caller has the error
+			return outcome
 		case a := <-advice:
 			if !s.copy.Usable() || s.restores > 0 || !s.mayBeDue() || a == failover.Claim && s.defers() {
 				continue
 			}
 			if a == failover.Prepare {
 				_ = s.verifyOnce(ctx) // the promotion reports a failure
-			} else if done, err := s.servePromotion(ctx, Request{automatic: true, Reply: make(chan Reply, 1)}); done {
-				return true, err
+			} else if outcome, err := s.servePromotion(ctx, Request{automatic: true, Reply: make(chan Reply, 1)}); outcome.Event != role.Done {
+				return outcome
 			} else if !errors.Is(err, errNotDue) {
 				s.attempts++
 				wait.Sleep(ctx, min(time.Second<<min(s.attempts/3, 6), maxRetryWait)) // each attempt may claim an epoch
-				return false, nil
+				return role.Outcome{}
 			}
 		}
 	}

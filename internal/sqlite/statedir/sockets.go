@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -29,12 +28,11 @@ import (
 )
 
 // The state directory lies among the application's data, and many programs that copy a directory fail
-// at a socket. So Litestream's socket is unlinked once it works, and ours exists only while a command asks for it.
+// at a socket. So ours exists only while a command asks for it.
 
 const (
-	litestreamSocket = "litestream.sock"
-	controlSocket    = "control.sock"
-	doorbellFile     = "control" // a command changes its time to ask for controlSocket
+	controlSocket = "control.sock"
+	doorbellFile  = "control" // a command changes its time to ask for controlSocket
 
 	socketTimeout = 5 * time.Second
 	doorbellPoll  = 50 * time.Millisecond
@@ -42,54 +40,8 @@ const (
 )
 
 // socketPath names a socket in dir within the 108 bytes that the kernel allows.
-func socketPath(dir *os.File, name string) string { return descriptorPath(dir) + "/" + name }
-
-func descriptorPath(f *os.File) string { return fmt.Sprint("/proc/self/fd/", f.Fd()) }
-
-// ListenAsLitestream is for the Litestream process of the state directory at path. It takes no lock.
-func ListenAsLitestream(ctx context.Context, path string) (net.Listener, error) {
-	dir, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer dir.Close()
-	socket := socketPath(dir, litestreamSocket)
-	_ = os.Remove(socket)
-	listener, err := new(net.ListenConfig).Listen(ctx, "unix", socket)
-	if err != nil {
-		return nil, err
-	}
-	listener.(*net.UnixListener).SetUnlinkOnClose(false) // the path means nothing once dir is closed
-	return listener, nil
-}
-
-// LitestreamPath returns a path at which the newest Litestream listens, and removes its socket from the directory.
-func (d *Dir) LitestreamPath(ctx context.Context) (string, error) {
-	d.socketMu.Lock()
-	defer d.socketMu.Unlock()
-	fresh, err := os.OpenFile(d.Path(litestreamSocket), unix.O_PATH, 0)
-	if errors.Is(err, fs.ErrNotExist) && d.socket != nil {
-		return descriptorPath(d.socket), nil
-	} else if err != nil {
-		return "", err
-	}
-	ctx, cancel := context.WithTimeout(ctx, socketTimeout)
-	defer cancel()
-	// Litestream needs the name until it serves.
-	if err := askSocket(ctx, descriptorPath(fresh), http.MethodGet, "/info", nil, &struct{}{}); err != nil {
-		_ = fresh.Close()
-		return "", err
-	}
-	if d.socket == nil {
-		d.socket = fresh
-	} else { // the number stays, because a request may be about to use it
-		defer fresh.Close()
-		if err := unix.Dup3(int(fresh.Fd()), int(d.socket.Fd()), unix.O_CLOEXEC); err != nil {
-			return "", err
-		}
-	}
-	_ = os.Remove(d.Path(litestreamSocket))
-	return descriptorPath(d.socket), nil
+func socketPath(dir *os.File, name string) string {
+	return fmt.Sprint("/proc/self/fd/", dir.Fd(), "/", name)
 }
 
 // ServeControl answers the commands that CallControl sends.
@@ -129,7 +81,7 @@ func (d *Dir) ServeControl(ctx context.Context, routes http.Handler) (stop func(
 
 // CallControl sends a request to the process that manages db. It returns ErrNotRunning if there is none.
 func CallControl[Request, Reply any](ctx context.Context, db, route string, request Request, reply *Reply) error {
-	return reachControl(ctx, db, func(socket string) error { return PostJSON(ctx, socket, route, request, reply) })
+	return reachControl(ctx, db, func(socket string) error { return postJSON(ctx, socket, route, request, reply) })
 }
 
 // UpgradeControl is CallControl for a route that takes the connection over. It returns none for another status than 101.
@@ -220,17 +172,13 @@ func isLocked(dir *os.File) bool {
 	return false
 }
 
-// PostJSON sends one request to a Unix socket.
-func PostJSON[Request, Reply any](ctx context.Context, socket, route string, request Request, reply *Reply) error {
+// postJSON sends one request to a Unix socket.
+func postJSON[Request, Reply any](ctx context.Context, socket, route string, request Request, reply *Reply) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
-	return askSocket(ctx, socket, http.MethodPost, route, body, reply)
-}
-
-func askSocket[Reply any](ctx context.Context, socket, method, route string, body []byte, reply *Reply) error {
-	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+route, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost"+route, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

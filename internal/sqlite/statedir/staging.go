@@ -3,6 +3,7 @@ package statedir
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -126,4 +127,19 @@ func (d *Dir) RemoveStaged(epoch, txid uint64, minSize int64) {
 	if file := d.StagedFile(epoch, txid); layout.FileSize(file) > minSize {
 		_ = os.Remove(file) // otherwise Litestream does, after five minutes
 	}
+}
+
+// Alias gives a database and its WAL a plain name: symbolic links in an open state directory. It holds while that stays open.
+func Alias(dir *os.File, path string) (string, error) {
+	alias := fmt.Sprint("/proc/self/fd/", dir.Fd(), "/alias")
+	for _, suffix := range []string{"", "-wal"} {
+		if target, _ := os.Readlink(alias + suffix); target == path+suffix { // the disk may be full
+			continue
+		}
+		_ = os.Remove(alias + suffix)
+		if err := os.Symlink(path+suffix, alias+suffix); err != nil {
+			return "", err
+		}
+	}
+	return alias, nil
 }

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -52,8 +51,7 @@ type State struct {
 	// SealAtStart says that another host may replace this primary while it is down.
 	SealAtStart bool `json:"seal_at_start,omitempty"`
 
-	// ShortLease is an epoch of a primary for which a heartbeat with a shortened lease may still be on its way.
-	ShortLease uint64 `json:"short_lease,omitempty"`
+	Lone Solitude `json:"lone,omitzero"`
 
 	// The rest describes a standby.
 	Source       Source           `json:"source,omitzero"`
@@ -63,6 +61,15 @@ type State struct {
 	Updating     bool             `json:"updating,omitempty"` // the file may be torn; without a Checksum, it is discarded
 	SchemaOffset uint32           `json:"schema_offset,omitempty"`
 	Replayed     bool             `json:"replayed,omitempty"` // it is not torn, but has the commits of a log beyond its position
+}
+
+// Solitude records that the bucket has shown no other host, and what it had of this one. It lets a primary run without the bucket.
+type Solitude struct {
+	URL        string `json:"url"`
+	Database   string `json:"database"`
+	Epoch      uint64 `json:"epoch"`
+	Revision   int64  `json:"revision"`              // as in a heartbeat
+	Checkpoint int64  `json:"checkpointed_revision"` // likewise
 }
 
 // Discarded reports whether a standby's file waits to be overwritten.
@@ -90,9 +97,6 @@ type Dir struct {
 	place    string // the boot and the directory
 	Stopping bool
 	reserved []*os.File
-
-	socketMu sync.Mutex
-	socket   *os.File // Litestream's
 }
 
 var (
@@ -278,10 +282,6 @@ func (d *Dir) Close() {
 	_ = os.Remove(d.Path(stoppingFile))
 	_ = os.Remove(d.Handle.Name())
 	_ = d.Handle.Close()
-	d.socketMu.Lock()
-	defer d.socketMu.Unlock()
-	_ = d.socket.Close()
-	d.socket = nil
 }
 
 // TempFile returns a file without a name, which no backup of the application's directory meets.

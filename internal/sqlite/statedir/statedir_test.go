@@ -54,7 +54,7 @@ func TestReleasedDirectoryState(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			released.Decode[State](t, text)
+			released.Decode[State](t, text, "short_lease")
 		}
 	})
 }

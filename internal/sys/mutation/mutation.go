@@ -35,6 +35,7 @@ const (
 	RetiredLogIsResumed          Mutation = "retired-log-is-resumed"
 	StandbyIsGivenUpUnlisted     Mutation = "standby-is-given-up-unlisted"
 	PromoteIgnoresTheLease       Mutation = "promote-ignores-the-lease"
+	LoneHostAcceptsAStandby      Mutation = "lone-host-accepts-a-standby"
 	UnverifiedLogIsApplied       Mutation = "unverified-log-is-applied"
 )
 

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -26,8 +27,9 @@ func Leaves(path string, doc json.RawMessage, pinned *regexp.Regexp) (out []stri
 	return append(out, path)
 }
 
-// Decode decodes a released JSON document. It fails the test for each value that T drops or changes.
-func Decode[T any](t testing.TB, doc []byte) (v T) {
+// Decode decodes a released JSON document. It fails the test for each value that T drops or changes,
+// except under the retired keys.
+func Decode[T any](t testing.TB, doc []byte, retired ...string) (v T) {
 	t.Helper()
 	if err := json.Unmarshal(doc, &v); err != nil {
 		t.Fatalf("%v in %s", err, doc)
@@ -39,7 +41,8 @@ func Decode[T any](t testing.TB, doc []byte) (v T) {
 	everything := regexp.MustCompile("")
 	kept := Leaves("", again, everything)
 	for _, leaf := range Leaves("", doc, everything) {
-		if !slices.Contains(kept, leaf) {
+		isRetired := slices.ContainsFunc(retired, func(key string) bool { return strings.HasPrefix(strings.TrimPrefix(leaf, "."), key) })
+		if !isRetired && !slices.Contains(kept, leaf) {
 			t.Errorf("%T loses the released %s", v, leaf)
 		}
 	}

@@ -1,4 +1,4 @@
-package primary
+package replicator
 
 import (
 	"io/fs"
@@ -14,14 +14,16 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // classifier tells a directory's databases from its plain files, for one run of a primary. A SQLite file is plain
-// if it is a backup of a database, or an upload in a subdirectory, until a program commits to it.
+// if it is a backup of a database, an upload in a subdirectory, or not named like a database, until a program commits to it.
 type classifier struct {
 	root     string
 	database string // the ID in the markers
 	began    time.Time
+	hinted   routine.Signal
 
 	// reading is held while a file is open here. Closing it would drop the locks of a connection that began meanwhile.
 	reading sync.Mutex
@@ -31,6 +33,7 @@ type classifier struct {
 	claimed  map[string]fs.FileInfo // the databases that this process may have open
 	hints    map[string]bool        // new names that may be databases; "" stands for any
 	journals map[string]bool        // databases beside which a journal has appeared
+	written  map[string]bool        // files to which the application has committed, although their names are no databases'
 }
 
 type plainFile struct {
@@ -39,10 +42,10 @@ type plainFile struct {
 	isBackup bool
 }
 
-func newClassifier(root, database string, entries []dbfile.Entry) *classifier {
+func newClassifier(root, database string, entries []dbfile.Entry, hinted routine.Signal) *classifier {
 	c := &classifier{
-		root: root, database: database, began: time.Now(), plain: map[string]plainFile{},
-		claimed: map[string]fs.FileInfo{}, hints: map[string]bool{}, journals: map[string]bool{},
+		root: root, database: database, began: time.Now(), hinted: hinted, plain: map[string]plainFile{},
+		claimed: map[string]fs.FileInfo{}, hints: map[string]bool{}, journals: map[string]bool{}, written: map[string]bool{},
 	}
 	for _, e := range entries {
 		c.claim(e.Name)
@@ -66,14 +69,15 @@ func (c *classifier) claim(name string) {
 	c.update(func() {
 		c.claimed[name] = info
 		delete(c.journals, name)
+		delete(c.written, name)
 	})
 }
 
 // release gives up the claims on the names that are not in use, and returns those.
-func (c *classifier) release(inUse map[string]bool) (names []string) {
+func (c *classifier) release(isInUse func(name string) bool) (names []string) {
 	c.update(func() {
 		for name := range c.claimed {
-			if !inUse[name] {
+			if !isInUse(name) {
 				delete(c.claimed, name)
 				names = append(names, name)
 			}
@@ -101,7 +105,8 @@ func (c *classifier) hasClaimed(name string, info fs.FileInfo) (claimed bool) {
 // appeared notes a new path.
 func (c *classifier) appeared(name string) {
 	database := layout.DatabaseOf(name)
-	if name != "" && database == name && !layout.MayBeMember(name) {
+	isJournal := database != name && layout.MayBeMember(database)
+	if name != "" && !isJournal && !layout.NamesDatabase(name) {
 		return
 	}
 	c.update(func() {
@@ -109,10 +114,44 @@ func (c *classifier) appeared(name string) {
 			return
 		}
 		c.hints[database] = true
-		if database != name && layout.MayBeMember(database) {
+		if isJournal {
 			c.journals[database] = true
 		}
+		c.hinted.Send()
 	})
+}
+
+// noteCommit records that the gate has seen the application commit to a file.
+func (c *classifier) noteCommit(name string) {
+	c.update(func() {
+		if _, claimed := c.claimed[name]; !claimed {
+			c.written[name] = true
+		}
+	})
+	c.appeared(name + "-wal")
+}
+
+// sniff is dbfile.Sniff for a file that this process may have open under another name.
+func (c *classifier) sniff(name string, info fs.FileInfo) (isSQLite bool, err error) {
+	c.reading.Lock()
+	defer c.reading.Unlock()
+	var isOpen bool
+	c.update(func() {
+		for other, claimed := range c.claimed {
+			isOpen = isOpen || other != name && claimed != nil && os.SameFile(info, claimed)
+		}
+	})
+	if isOpen {
+		return false, nil
+	}
+	return dbfile.Sniff(filepath.Join(c.root, name))
+}
+
+// isWritten reports whether a program commits to a file in WAL mode, or the gate has said that it does. The caller holds c.reading.
+func (c *classifier) isWritten(name string) (written bool) {
+	path := filepath.Join(c.root, name)
+	c.update(func() { written = c.written[name] })
+	return written || layout.FileSize(path+"-wal") > 0 && dbfile.InUse(path)
 }
 
 // plainNames returns the SQLite files to which a program may commit one day.
@@ -121,6 +160,14 @@ func (c *classifier) plainNames() []string {
 	defer c.reading.Unlock()
 	maps.DeleteFunc(c.plain, func(name string, _ plainFile) bool { return !layout.Exists(filepath.Join(c.root, name)) })
 	return slices.Collect(maps.Keys(c.plain))
+}
+
+// forget follows the end of a file that has not become a member.
+func (c *classifier) forget(name string) {
+	c.update(func() {
+		delete(c.journals, name)
+		delete(c.written, name)
+	})
 }
 
 // takeHints returns the names that have appeared since the last call.
@@ -138,13 +185,14 @@ func (c *classifier) isDatabase(name string, info fs.FileInfo) bool {
 	defer c.reading.Unlock()
 	path := filepath.Join(c.root, name)
 	if database := layout.DatabaseOf(name); database != name {
+		c.suspect(database) // no event tells of a journal from before the start
 		owner, err := os.Stat(filepath.Join(c.root, database))
 		return err == nil && owner.Mode().IsRegular() && (c.hasClaimed(database, owner) || layout.IsDatabase(filepath.Join(c.root, database)))
 	}
 	switch {
 	case c.hasClaimed(name, info):
 		return true
-	case !layout.MayBeMember(name):
+	case !layout.MayBeMember(name), !layout.NamesDatabase(name) && !c.isWritten(name):
 		return false
 	case info.Size() == 0:
 		return layout.DatabaseName.MatchString(name) && !strings.Contains(name, "/") || layout.Exists(path+"-journal")
@@ -153,9 +201,10 @@ func (c *classifier) isDatabase(name string, info fs.FileInfo) bool {
 	return isSQLite && !c.isPlainWith(name, info, counters)
 }
 
-// isPlain reports whether a SQLite file that this process has not opened is a plain file.
-func (c *classifier) isPlain(name string, info fs.FileInfo) bool {
-	return layout.MayBeMember(name) && !c.isDatabase(name, info)
+// suspect has the next scan look at a name.
+func (c *classifier) suspect(name string) {
+	c.update(func() { c.hints[name] = true })
+	c.hinted.Send()
 }
 
 // isPlainWith also records the answer on the disk. The caller holds c.reading.

@@ -1,4 +1,4 @@
-package primary
+package replicator
 
 import (
 	"testing"
@@ -27,7 +27,7 @@ func TestASlowDiskIsNoLockHolder(t *testing.T) {
 			u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, c.waits && u.writerIsQuiet(), began.Add(d))
 		}
 		var h health.Health
-		u.raise(&h, began.Add(c.asked))
+		u.raise(&h.Alarms, began.Add(c.asked))
 		if h.Has(alarm.SQLiteWriteLock) != c.want {
 			t.Errorf("%s: %v", name, h.Alarms)
 		}
@@ -42,7 +42,7 @@ func TestABriefWaitHidesNoLockHolder(t *testing.T) {
 		now := began.Add(time.Duration(second) * time.Second)
 		u.observeWriter(dbfile.Transaction{Open: true, PID: 7}, dbfile.WALPosition{}, second%7 == 0 && u.writerIsQuiet(), now)
 		var h health.Health
-		u.raise(&h, now)
+		u.raise(&h.Alarms, now)
 		if want := second >= 12; h.Has(alarm.SQLiteWriteLock) != want {
 			t.Fatalf("after %d s: alarms %v", second, h.Alarms)
 		}

@@ -1,4 +1,4 @@
-package primary
+package replicator
 
 import (
 	"fmt"
@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	exclusiveHint = "locking_mode=EXCLUSIVE cannot work, because Litestream must read the database too; set locking_mode=NORMAL"
+	// ExclusiveHint is the cure for an application that cannot get its lock.
+	ExclusiveHint = "locking_mode=EXCLUSIVE cannot work, because Litestream must read the database too; set locking_mode=NORMAL"
 
 	// A WAL that stays above walAlarmFrames for walAlarmAfter is held by a reader. Litestream's checkpoints begin at 1000.
 	walAlarmFrames = 100_000
@@ -32,8 +33,6 @@ type usage struct {
 
 	suspect, locker int // process IDs
 	locked          time.Time
-
-	sealReader string // a process that connected while the file was sealed
 
 	writer               dbfile.Transaction
 	begun, written, seen time.Time     // when it was first seen, last seen to write (plus its busy time since), and last seen
@@ -87,21 +86,18 @@ func (u *usage) observeLocker(pid int, now time.Time) {
 	u.suspect = pid
 }
 
-func (u *usage) raise(h *health.Health, now time.Time) {
+func (u *usage) raise(alarms *health.Alarms, now time.Time) {
 	if !u.large.IsZero() && now.Sub(u.large) > walAlarmAfter {
-		h.Raise(alarm.SQLiteWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
+		alarms.Raise(alarm.SQLiteWAL, fmt.Errorf("the WAL has grown to %d pages, because a transaction blocks checkpoints: end the long read transaction", u.last.Frames))
 	}
 	if u.writerBlocks() {
 		holder := "a process"
 		if u.writer.PID > 0 {
 			holder = fmt.Sprint("process ", u.writer.PID)
 		}
-		h.Raise(alarm.SQLiteWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
-	}
-	if u.sealReader != "" {
-		h.Raise(alarm.SQLiteUnwritable, fmt.Errorf("%s connected while the file was sealed, so it cannot write, and no other program has written since: restart that process", u.sealReader))
+		alarms.Raise(alarm.SQLiteWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
-		h.Raise(alarm.SQLiteExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, exclusiveHint))
+		alarms.Raise(alarm.SQLiteExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, ExclusiveHint))
 	}
 }

@@ -1,4 +1,4 @@
-package primary
+package replicator
 
 import (
 	"testing"
@@ -7,12 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
-	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
-	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
-	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
-	"github.com/holdfast-db/holdfast/internal/sqlite/host"
-	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -44,26 +39,15 @@ func TestLagIsNeverUnderstated(t *testing.T) {
 	})
 }
 
-// Each fault begins at start. The alarm must leave time for the heartbeat that carries it to `status`.
-func TestAlarmsWithinTenSeconds(t *testing.T) {
+func TestLagAlarmWithinTenSeconds(t *testing.T) {
 	start := time.Unix(1000, 0)
-	for name, c := range map[string]struct {
-		fault func(*Monitor)
-		alarm alarm.Kind
-	}{
-		"reads fail":   {func(m *Monitor) { m.confirmed = start }, alarm.SQLiteBucket},
-		"writes fail":  {func(m *Monitor) { m.announced = start }, alarm.SQLiteBucket},
-		"silent stall": {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{Salt: 1, Frames: 1}, start.Add(samplePeriod)) }, alarm.SQLiteLag},
-		"file moved":   {func(m *Monitor) { m.tracker.observe(dbfile.WALPosition{}, start.Add(samplePeriod)) }, alarm.SQLiteLag},
-	} {
+	for name, sample := range map[string]dbfile.WALPosition{"silent stall": {Salt: 1, Frames: 1}, "file moved": {}} {
 		for after, want := range map[time.Duration]bool{3 * time.Second: false, 10*time.Second - replica.HeartbeatInterval: true} {
-			now := start.Add(after)
-			n := &host.Host{Settings: host.Settings{MaxLag: 250*time.Millisecond + host.LagMargin}, Owner: &localfile.Owner{File: &localfile.File{}}}
-			m := newMonitor(&Primary{keeper: &failover.Keeper{}, Lease: child.NewLease(guard.Clock, 0), Host: n, File: n.File}, &replica.Epoch{}, 1, nil)
-			m.audited, m.tracker.through, m.confirmed, m.announced = true, start, now, now
-			c.fault(m)
-			if h := m.healthAt(now); h.Has(c.alarm) != want || h.Healthy() == want {
-				t.Errorf("%s, after %s: %+v", name, after, h)
+			s := streamOf(nil, 1)
+			s.tracker.through = start
+			s.tracker.observe(sample, start.Add(samplePeriod))
+			if alarms := s.status(start.Add(after)).Alarms; alarms.Has(alarm.SQLiteLag) != want || len(alarms) > 0 != want {
+				t.Errorf("%s, after %s: %+v", name, after, alarms)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package primary
+package replicator
 
 import (
 	"time"
