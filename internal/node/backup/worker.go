@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
-	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -89,26 +90,31 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 	o.Cluster, o.Nice, o.DataDir, o.InPod, o.BinDir, o.OSUser = s.Cluster, levels.Supervised.Nice, s.DataDir, s.InPod, s.BinDir, s.OSUser
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", WorkerCommand)
 	var stderr strings.Builder
-	cmd.Args[0], cmd.Stderr, cmd.SysProcAttr, cmd.WaitDelay = "holdfast", &stderr, workerAttributes(), workerStopTimeout
+	cmd.Args[0], cmd.Stderr, cmd.WaitDelay = "holdfast", &stderr, workerStopTimeout
+	// The worker has a session of its own, because the kernel may favour the agent's.
+	cmd.SysProcAttr = childproc.DieWithParent(&syscall.SysProcAttr{Setsid: true}, syscall.SIGKILL)
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
 		return result{}, fmt.Errorf("start the backup worker: %w", err)
 	}
 	cmd.Cancel = stdin.Close
-	runtime.LockOSThread() // for Pdeathsig
-	defer runtime.UnlockOSThread()
-	if err := priority.Start(cmd); err != nil {
-		return result{}, fmt.Errorf("start the backup worker: %w", err)
-	}
-	if o.Verify != "" {
-		watching, stop := context.WithCancel(ctx)
-		defer stop()
-		go s.watchPrograms(watching, cmd.Process.Pid)
-	}
-	outcome := s.serveWorker(ctx, o, json.NewEncoder(stdin), json.NewDecoder(stdout), progress)
-	exit := cmd.Wait()
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	var outcome *result
+	exit := childproc.Run(cmd, func(cmd *exec.Cmd) error {
+		if err := priority.Start(cmd); err != nil {
+			return err
+		}
+		if o.Verify != "" {
+			go s.watchPrograms(watching, cmd.Process.Pid)
+		}
+		outcome = s.serveWorker(ctx, o, json.NewEncoder(stdin), json.NewDecoder(stdout), progress) // Wait would close stdout
+		return nil
+	})
 	switch {
+	case cmd.Process == nil:
+		return result{}, fmt.Errorf("start the backup worker: %w", exit)
 	case outcome == nil && ctx.Err() != nil:
 		return result{}, context.Cause(ctx)
 	case outcome == nil:

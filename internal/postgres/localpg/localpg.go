@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 )
 
@@ -122,12 +124,13 @@ func (in Install) Command(ctx context.Context, dir, program string, args ...stri
 	}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env = dir, []string{"LC_ALL=C", "PATH=/usr/bin:/bin"}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: in.credential, Setpgid: true}
-	quitWithParent(cmd.SysProcAttr)
+	cmd.SysProcAttr = childproc.DieWithParent(&syscall.SysProcAttr{Credential: in.credential, Setpgid: true}, syscall.SIGQUIT)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
 	cmd.WaitDelay = 10 * time.Second
 	return cmd
 }
+
+func runCommand(cmd *exec.Cmd) error { return childproc.Run(cmd, priority.Start) }
 
 // Output runs cmd and returns the end of its output, which an error also quotes.
 func Output(cmd *exec.Cmd) (string, error) {

@@ -16,6 +16,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
+	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/scratchdir"
 	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -92,15 +94,16 @@ func (in Install) start(ctx context.Context, sockets string, removeSockets func(
 	s := &Server{SocketDir: sockets, dataDir: dataDir, log: tailbuf.Buffer{Limit: keptOutput}, done: make(chan struct{})}
 	s.cmd = in.Command(ctx, dataDir, "postgres", serverArgs(dataDir, append([]string{"unix_socket_directories=" + sockets, "unix_socket_group=", "hba_file=" + hba}, settings...)...)...)
 	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
+	var exited <-chan error
 	err := in.trustLocal(sockets)
 	if err == nil {
-		err = startCommand(s.cmd)
+		exited, err = childproc.Start(s.cmd, priority.Start)
 	}
 	if err != nil {
 		return nil, errors.Join(err, removeSockets())
 	}
 	go func() {
-		s.err = s.cmd.Wait()
+		s.err = <-exited
 		_ = removeSockets()
 		close(s.done)
 	}()

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"runtime"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/tailbuf"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
@@ -23,17 +23,13 @@ func Run(ctx context.Context, argv []string, limit time.Duration, prepare func(*
 	defer cancel()
 	stderr := tailbuf.Buffer{Limit: 300}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = "/", &stderr, attributes()
+	cmd.Dir, cmd.Stderr = "/", &stderr
+	cmd.SysProcAttr = childproc.DieWithParent(&syscall.SysProcAttr{Setpgid: true}, syscall.SIGKILL)
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = 100 * time.Millisecond // a daemon that the program started may keep stderr open
 	prepare(cmd)
 
-	runtime.LockOSThread() // Pdeathsig follows the thread, not the process
-	defer runtime.UnlockOSThread()
-	err := priority.Start(cmd)
-	if err == nil {
-		err = cmd.Wait()
-	}
+	err := childproc.Run(cmd, priority.Start)
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return nil
 	}

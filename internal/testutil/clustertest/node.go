@@ -6,13 +6,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -86,15 +86,13 @@ func (n *Node) Start(wrapper ...string) {
 	// An agent has its own session, as a service does. Where the kernel schedules by session, it would
 	// otherwise raise its priority at the expense of the tests alone, and starve them.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGINT}
-	started, done := make(chan error), make(chan struct{})
+	exited, err := childproc.Start(cmd, (*exec.Cmd).Start)
+	n.c.must(err)
+	done := make(chan struct{})
 	go func() {
-		runtime.LockOSThread() // the signal is sent when this thread ends
-		defer runtime.UnlockOSThread()
-		started <- cmd.Start()
-		_ = cmd.Wait()
+		<-exited //nolint:errcheck // ProcessState has the exit code
 		close(done)
 	}()
-	n.c.must(<-started)
 	n.agent, n.done = cmd, done
 }
 

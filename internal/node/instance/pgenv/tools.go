@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -46,19 +46,12 @@ func ToolEnv(tmp string) []string {
 	return env
 }
 
-// Run pins the thread while c runs: Pdeathsig fires when the starting thread exits, and
-// User.As may end a thread.
+// Run runs a tool that Command has prepared, without the agent's precedence.
 func Run(c *exec.Cmd) error {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	start := priority.Start
 	if filepath.Base(c.Path) == "pg_waldump" { // an election waits for it
-		start = (*exec.Cmd).Start
+		return childproc.Run(c, (*exec.Cmd).Start)
 	}
-	if err := start(c); err != nil {
-		return err
-	}
-	return c.Wait()
+	return childproc.Run(c, priority.Start)
 }
 
 // Output runs c and returns its stdout. An error includes the end of stderr.

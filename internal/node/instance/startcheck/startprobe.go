@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
@@ -86,7 +86,7 @@ func (p Probe) Run(ctx context.Context) error {
 	cmd := p.postgres(ctx, dir, extra...)
 	var log strings.Builder
 	cmd.Stderr = &log
-	exit := runExpendable(cmd)
+	exit := childproc.Run(cmd, startExpendable)
 	switch {
 	case probePassed.MatchString(log.String()):
 		return nil
@@ -100,20 +100,13 @@ func (p Probe) Run(ctx context.Context) error {
 // CheckWithoutServer makes the checks that start no process.
 func (p Probe) CheckWithoutServer() error { return cmp.Or(p.checkValues(p.conf), p.checkSlots()) }
 
-// runExpendable is run for a process that may exhaust memory.
-func runExpendable(c *exec.Cmd) error {
-	runtime.LockOSThread() // for Pdeathsig
-	defer runtime.UnlockOSThread()
+// startExpendable starts a process that may exhaust memory. The kernel kills it before the real server.
+func startExpendable(c *exec.Cmd) error {
 	if err := priority.Start(c); err != nil {
 		return err
 	}
-	preferForOOMKill(c.Process.Pid)
-	return c.Wait()
-}
-
-// preferForOOMKill makes the kernel kill this process before the real server.
-func preferForOOMKill(pid int) {
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", c.Process.Pid), []byte("1000"), 0)
+	return nil
 }
 
 // ParseAndRun first has Postgres parse the real files, which finds missing includes and names the line

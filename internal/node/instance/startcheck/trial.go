@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -27,8 +26,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/hostmemory"
-	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/scratchdir"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -88,18 +87,16 @@ func (t trialServer) run(ctx context.Context) (problems []string, err error) {
 	cmd := t.Command(running, "postgres", "-D", t.dir)
 	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = &log, syscall.SIGQUIT // SIGKILL would leak shared memory
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }
-	runtime.LockOSThread() // for Pdeathsig
-	defer runtime.UnlockOSThread()
-	if err := priority.Start(cmd); err != nil {
+	exited, err := childproc.Start(cmd, startExpendable)
+	if err != nil {
 		return nil, err
 	}
-	preferForOOMKill(cmd.Process.Pid)
-	exited := make(chan error, 1)
-	go func() { exited <- cmd.Wait(); stop() }()
+	ended := make(chan error, 1)
+	go func() { ended <- <-exited; stop() }()
 	problems, err = t.inspect(running)
 	died := running.Err() != nil && ctx.Err() == nil
 	stop()
-	if exit := <-exited; died {
+	if exit := <-ended; died {
 		return []string{"Postgres would not start: " + cmp.Or(startError(log.String()), fmt.Sprint(exit))}, nil
 	}
 	return problems, err

@@ -3,6 +3,7 @@
 package vm
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	_ "embed"
@@ -17,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/filelock"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -111,10 +113,10 @@ func (i Image) Build(ctx context.Context) (err error) {
 	// The namespaces end the build's processes and mounts with the shell, so removing the
 	// directory cannot descend into a mounted /dev or /sys.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	runtime.LockOSThread() // Pdeathsig follows the thread
-	defer runtime.UnlockOSThread()
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build the guest image: %w\n%s", errors.Join(ctx.Err(), err), lastLines(out))
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := childproc.Run(cmd, (*exec.Cmd).Start); err != nil {
+		return fmt.Errorf("build the guest image: %w\n%s", errors.Join(ctx.Err(), err), lastLines(out.Bytes()))
 	}
 	return os.Rename(partial, i.Dir)
 }

@@ -1,7 +1,0 @@
-package localpg
-
-import (
-	"syscall"
-)
-
-func quitWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGQUIT }
