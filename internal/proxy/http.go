@@ -1,13 +1,13 @@
 package proxy
 
 import (
-	"crypto/subtle"
 	"fmt"
 	"net/http"
-	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bearer"
 )
 
 type metrics struct {
@@ -78,17 +78,13 @@ func flag(on bool) int {
 
 // routes serves the health checks to everybody. The token guards the details.
 func (p *proxy) routes() http.Handler {
-	authorized := func(r *http.Request) bool {
-		given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
-		return p.o.HTTPToken == "" || subtle.ConstantTimeCompare([]byte(given), []byte(p.o.HTTPToken)) == 1
-	}
 	mux := http.NewServeMux()
 	check := func(path string, problem func() string) {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			switch text := problem(); {
 			case text == "":
 				fmt.Fprintln(w, "ok")
-			case authorized(r):
+			case bearer.Allows(p.o.HTTPToken, r):
 				http.Error(w, text, http.StatusServiceUnavailable)
 			default:
 				http.Error(w, "unavailable", http.StatusServiceUnavailable)
@@ -98,14 +94,7 @@ func (p *proxy) routes() http.Handler {
 	check("/health", func() string { return p.unhealthy(p.router.state()) })
 	check("/live", func() string { p.router.state(); return "" })
 	check("/ready", p.notReady)
-	handler := promhttp.HandlerFor(p.metrics.registry, promhttp.HandlerOpts{})
-	mux.HandleFunc("/metrics", func(w http.ResponseWriter, r *http.Request) {
-		if !authorized(r) {
-			http.Error(w, "missing or wrong token: send Authorization: Bearer TOKEN", http.StatusUnauthorized)
-			return
-		}
-		handler.ServeHTTP(w, r)
-	})
+	mux.Handle("/metrics", bearer.Require(p.o.HTTPToken, promhttp.HandlerFor(p.metrics.registry, promhttp.HandlerOpts{})))
 	return mux
 }
 

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"crypto/subtle"
 	"fmt"
 	"net"
 	"net/http"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/infra/bearer"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/status"
@@ -83,18 +83,8 @@ func (h *healthServer) public(token string) http.Handler {
 	say("/health", func() (bool, string) { return h.isHealthy(), h.word() })
 	say("/live", func() (bool, string) { return h.isLive(), h.word() })
 	say("/ready", func() (bool, string) { return h.isReady(), h.word() })
-	guard := func(next http.Handler) http.Handler {
-		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
-			if token != "" && subtle.ConstantTimeCompare([]byte(given), []byte(token)) != 1 {
-				http.Error(w, "missing or wrong token: send Authorization: Bearer TOKEN", http.StatusUnauthorized)
-				return
-			}
-			next.ServeHTTP(w, r)
-		})
-	}
-	mux.Handle("/status", guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { Reply(w, h.status.Cluster(r.Context()), nil) })))
-	mux.Handle("/metrics", guard(h.status.MetricsHandler()))
+	mux.Handle("/status", bearer.Require(token, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { Reply(w, h.status.Cluster(r.Context()), nil) })))
+	mux.Handle("/metrics", bearer.Require(token, h.status.MetricsHandler()))
 	return mux
 }
 
