@@ -13,7 +13,7 @@ const instanceDir = "internal/node/instance"
 
 // instanceParts are the packages below instanceDir in their order. Each may import only earlier ones.
 var instanceParts = []string{
-	"pgname", "fileops", "diskspace", "worker", "pgenv",
+	"pgname", "diskspace", "worker", "pgenv",
 	"pgconf", "certs", "postmaster", "access", "session", "observed", "peer",
 	"datadir", "localwal", "staging",
 	"lifecycle", "syncrep", "replslot", "catchup", "standby", "rebuild",

@@ -20,7 +20,7 @@ var mayRemoveTrees = map[string]struct {
 	"node/instance/staging":    {13, "the directories beside the data directory, and a data directory that package change has given up"},
 	"node/instance/disklayout": {4, "for staging, the WAL and tablespaces of such directories"},
 	"node/instance/datadir":    {3, "what an unfinished initdb has left"},
-	"node/instance/fileops":    {1, "the contents of the directory that the caller of EmptyDir names"},
+	"sys/fileops":              {1, "the contents of the directory that the caller of EmptyDir names"},
 	"node/recovery":            {2, "the Raft log that a recovery or its rollback replaces"},
 	"node/pod":                 {4, "runtime files, and the state of a removed member without data"},
 	"archive/repair":           {6, "the files of a stopped data directory that its source lacks"},

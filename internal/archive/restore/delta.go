@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/extract"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // A delta restore repairs an existing data directory. This file decides whether it may, and keeps
@@ -81,10 +82,7 @@ func (j *job) claimExisting(ctx context.Context) error {
 
 var errOpened = errors.New("the object opens")
 
-func exists(path ...string) bool {
-	_, err := os.Lstat(filepath.Join(path...))
-	return err == nil
-}
+func exists(path ...string) bool { return fileops.Exists(filepath.Join(path...)) }
 
 // checkOverwritable accepts only a stopped data directory of the archive's cluster, or what a restore left.
 func (j *job) checkOverwritable() error {

@@ -3,14 +3,13 @@
 package aptguard
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 const debianServers = "/usr/lib/postgresql/"
@@ -43,7 +42,7 @@ func Applies(identity, binDir string) bool {
 func Protect(root string) error {
 	for _, f := range files {
 		path := filepath.Join(root, f.path)
-		if !exists(filepath.Join(root, f.needs)) || exists(path) {
+		if !fileops.MayExist(filepath.Join(root, f.needs)) || fileops.MayExist(path) {
 			continue
 		}
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -54,9 +53,4 @@ func Protect(root string) error {
 		}
 	}
 	return nil
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return !errors.Is(err, fs.ErrNotExist)
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/conversion"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/hostload"
 	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
 	"github.com/holdfast-db/holdfast/internal/node/instance/localwal"
@@ -42,6 +41,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/standby"
 	"github.com/holdfast-db/holdfast/internal/node/instance/syncrep"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Instance is one node's Postgres. It routes effects to the parts that own the state. Methods

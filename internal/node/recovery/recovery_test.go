@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/quorum"
 	"github.com/holdfast-db/holdfast/internal/node/store"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
 	"github.com/holdfast-db/holdfast/internal/testutil/nodetest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
@@ -68,7 +69,7 @@ func checkRecoveryEnds(t *testing.T, s *nodetest.Survivor, x nodetest.Image, vot
 			if held.Voter != voter || !reflect.DeepEqual(roster.Current(), members) {
 				t.Errorf("%s: voter %d with %+v, want %d with %+v", when, held.Voter, roster.Current(), voter, members)
 			}
-			if nodetest.Exists(a.storedRecovery().Path) || nodetest.Exists(a.formerVoterDir()) {
+			if fileops.Exists(a.storedRecovery().Path) || fileops.Exists(a.formerVoterDir()) {
 				t.Errorf("%s: files of the recovery remain", when)
 			}
 		})

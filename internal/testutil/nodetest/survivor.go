@@ -74,11 +74,6 @@ func MustRestart(t *testing.T, err error) {
 	}
 }
 
-func Exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
-}
-
 // Survivor is node a, with a data directory and a Raft log. The other member, b, is down.
 type Survivor struct {
 	t       *testing.T

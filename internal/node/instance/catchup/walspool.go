@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // spoolSuffix marks the directory that holds WAL ahead of replay. It is beside the data

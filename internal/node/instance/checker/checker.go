@@ -18,7 +18,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
 	"github.com/holdfast-db/holdfast/internal/node/instance/dircheck"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/lifecycle"
 	"github.com/holdfast-db/holdfast/internal/node/instance/observed"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
@@ -28,6 +27,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/startcheck"
 	"github.com/holdfast-db/holdfast/internal/node/instance/worker"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 

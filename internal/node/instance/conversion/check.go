@@ -15,7 +15,6 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
@@ -24,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/staging"
 	"github.com/holdfast-db/holdfast/internal/node/instance/startcheck"
 	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 func addProblem(c *api.UpgradeVerdict, err error) (failed bool) {

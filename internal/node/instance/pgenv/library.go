@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // libraryDirs are the places of $libdir relative to the installation prefix. pg_config, which

@@ -11,9 +11,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/cluster/pgsettings"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/startcheck"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // TrySettings returns this host's objections to next as the cluster-wide settings. It leaves

@@ -10,8 +10,8 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/instance/datadir"
-	"github.com/holdfast-db/holdfast/internal/node/instance/fileops"
 	"github.com/holdfast-db/holdfast/internal/node/instance/instancetest"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // TestMakingGoesOn: whatever ends an agent that is making its directory, the next life

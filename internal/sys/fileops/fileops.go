@@ -29,7 +29,13 @@ func Exists(path string) bool {
 	return err == nil
 }
 
-// CheckExists is like exists, but distinguishes an I/O error from a missing file.
+// MayExist is like Exists, but reports true after an I/O error.
+func MayExist(path string) bool {
+	exists, err := CheckExists(path)
+	return exists || err != nil
+}
+
+// CheckExists is like Exists, but distinguishes an I/O error from a missing file.
 func CheckExists(path string) (bool, error) {
 	_, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
