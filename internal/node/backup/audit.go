@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // auditRetry is the time between audits that give no verdict.
@@ -58,7 +59,7 @@ func (t *term) keepAuditing(ctx context.Context, a *archive.Archive, shipper *sh
 			_ = t.config.store(ctx, t, a, false) // the next audit reports a failure
 		}
 	}()
-	for delay := time.Duration(0); wait(ctx, delay, t.auditNow); {
+	for delay := time.Duration(0); wait.ForSignal(ctx, delay, t.auditNow); {
 		delay = t.settings.policy.CheckEvery
 		if t.audit(ctx, a, shipper, false) != nil {
 			delay = min(delay, auditRetry)
@@ -92,7 +93,7 @@ func (t *term) audit(ctx context.Context, a *archive.Archive, shipper *ship.Ship
 	case began.After(v.began):
 		if len(found.Repaired) > 0 || (found.Problem == nil) != (v.problem == nil) {
 			t.stale.Store(true)
-			notify(t.requests.wake)
+			wait.Signal(t.requests.wake)
 		}
 		*v = verdict{began: began, problem: found.Problem}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // One URL can name other storage on each member: an unmounted share is an empty local directory.
@@ -114,10 +115,10 @@ func (s *Service) look(ctx context.Context, c *settings, url string) (bool, erro
 // allowNewArchive lets the term start an archive in place of a lost one, and waits until it has.
 func (t *term) allowNewArchive(ctx context.Context) error {
 	t.startAnew.Store(new(time.Now()))
-	notify(t.copyNow)
+	wait.Signal(t.copyNow)
 	ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
 	defer cancel()
-	for !caughtUp(t.shipping()) && wait(ctx, 50*time.Millisecond, nil) {
+	for !caughtUp(t.shipping()) && wait.Sleep(ctx, 50*time.Millisecond) {
 	}
 	err := t.shipping().Err
 	if err != nil {

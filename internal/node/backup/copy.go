@@ -11,13 +11,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // keepCopy updates archive.copy_to every interval and after each backup.
 func (t *term) keepCopy(ctx context.Context, src *archive.Archive, shipper *ship.Shipper) {
 	s, prunedAfter, following := t.service, "", false
 	mirror := archive.Mirror{Progress: func(archiveapi.Progress) { t.noteProgress(alarm.ArchiveCopyFailing) }}
-	for delay := time.Duration(0); wait(ctx, delay, t.copyNow); {
+	for delay := time.Duration(0); wait.ForSignal(ctx, delay, t.copyNow); {
 		delay = tickInterval
 		if !caughtUp(t.shipping()) {
 			t.expect(alarm.ArchiveCopyFailing, time.Time{}, 0)

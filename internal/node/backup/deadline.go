@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A job may take as long as its size requires, but it must keep moving.
@@ -116,7 +117,7 @@ func (t *term) follow(ctx context.Context, node cluster.NodeID, op api.BackupOp)
 		defer t.requests.setJob(nil)
 	}
 	var last api.BackupJob
-	for heard, moved := time.Now(), time.Now(); wait(ctx, tickInterval/2, nil); {
+	for heard, moved := time.Now(), time.Now(); wait.Sleep(ctx, tickInterval/2); {
 		st, err := t.service.statusOf(ctx, node)
 		if err != nil && time.Since(heard) > workerSilence {
 			return errors.New(string(node) + " stopped answering")

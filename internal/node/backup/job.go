@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // replayWait is how far behind a standby may be and still take the backup.
@@ -82,7 +83,7 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 	defer cancel()
 	go func() { // a dead primary does not close its connection
 		defer cancel()
-		for epoch := s.State().ClusterState.Epoch; wait(ctx, tickInterval, nil); {
+		for epoch := s.State().ClusterState.Epoch; wait.Sleep(ctx, tickInterval); {
 			if s.State().ClusterState.Epoch != epoch {
 				return
 			}
@@ -127,7 +128,7 @@ func (s *Service) baseBackup(ctx context.Context, c *settings, req Request, prog
 	err := s.withConn(ctx, func(c *pgx.Conn) error {
 		o.Socket, o.User, o.Database = c.PgConn().Conn().RemoteAddr().String(), c.Config().User, c.Config().Database
 		o.Major = pgsession.Major(c)
-		for began := time.Now(); time.Since(began) < replayWait; wait(ctx, 50*time.Millisecond, nil) {
+		for began := time.Now(); time.Since(began) < replayWait; wait.Sleep(ctx, 50*time.Millisecond) {
 			var replayed bool
 			err := c.QueryRow(ctx, "SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() - '0/0' > $1::bigint", req.Checkpoint).Scan(&replayed)
 			if err != nil || replayed {
@@ -188,7 +189,7 @@ func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archiv
 			return nil, err
 		}
 		go func() { // replay can grow the copy far beyond the backup's size
-			for wait(ctx, 100*time.Millisecond, nil) {
+			for wait.Sleep(ctx, 100*time.Millisecond) {
 				if err := s.checkScratchSpace(scratch, 0); err != nil {
 					cancel(err)
 				}

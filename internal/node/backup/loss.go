@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -75,7 +76,7 @@ func (t *term) noteDamage(damage *archive.DamageError) {
 		others = append(others, archiveapi.DamageReport{Key: damage.Key, AtUnix: time.Now().Unix()})
 		x.Reports = others[max(0, len(others)-keptReports):]
 	})
-	notify(t.auditNow)
+	wait.Signal(t.auditNow)
 }
 
 func (s *Service) reports() []archiveapi.DamageReport {

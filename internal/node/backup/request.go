@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Path is where agents accept a Request, from peers and on the admin socket.
@@ -96,8 +97,8 @@ func (s *Service) Serve(ctx context.Context, req Request) (out Response) {
 		err = s.switchWAL(ctx)
 	case req.Op == OpRefresh:
 		t.stale.Store(true)
-		notify(t.auditNow)
-		notify(t.requests.wake)
+		wait.Signal(t.auditNow)
+		wait.Signal(t.requests.wake)
 	case req.Op == OpFlush:
 		s.AwaitFirstUpload(ctx)
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
@@ -151,7 +152,7 @@ func (q *requestQueue) poll(ticket string, incremental bool) Response {
 		if incremental {
 			q.incremental = append(q.incremental, ticket)
 		}
-		notify(q.wake)
+		wait.Signal(q.wake)
 	}
 	if slices.Contains(q.pending, ticket) {
 		return Response{Ticket: ticket, Job: q.job}
@@ -208,7 +209,7 @@ func Create(ctx context.Context, send func(Request) (Response, error), progress 
 			progress.Report("waiting for the primary", 0, 0)
 		}
 		req.Ticket = out.Ticket
-		if !wait(ctx, 100*time.Millisecond, nil) {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return out, ctx.Err()
 		}
 	}

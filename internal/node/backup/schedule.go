@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -264,7 +265,7 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		sc.load(ctx)
 	}
 	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
-	notify(sc.copyNow)
+	wait.Signal(sc.copyNow)
 	return out
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/statefile"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A clone is quicker than replaying more WAL than this and than the backup's size.
@@ -47,7 +48,7 @@ func (s *Service) Seed(ctx context.Context, dir, tablespacePrefix string, tables
 	defer done()
 	for began := time.Now(); primary.Error != "" && err == nil; primary, err = s.statusOf(ctx, s.State().ClusterState.Primary.Node) {
 		report.Report(fmt.Sprintf("waiting for WAL archiving, %s of %s so far", time.Since(began).Round(time.Second), listWait), 0, 0)
-		if !wait(ctx, tickInterval, nil) || time.Since(began) > listWait {
+		if !wait.Sleep(ctx, tickInterval) || time.Since(began) > listWait {
 			return 0, errors.New("WAL archiving is failing")
 		}
 	}

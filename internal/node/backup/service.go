@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Postgres is the local server.
@@ -140,7 +141,7 @@ func (s *Service) Configure(c config.Archive) {
 }
 
 // Wake reports that State.Open may have changed. It never blocks.
-func (s *Service) Wake() { notify(s.wake) }
+func (s *Service) Wake() { wait.Signal(s.wake) }
 
 const tickInterval = time.Second
 
@@ -219,24 +220,7 @@ func closeConn(c interface{ Close(context.Context) error }) {
 	_ = c.Close(ctx)
 }
 
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// tick is wait for the loops that always run. They wake together with the rest of the agent.
+// tick is wait.ForSignal for the loops that always run. They wake together with the rest of the agent.
 func tick(ctx context.Context, wake <-chan struct{}) bool {
-	return wait(ctx, pulse.Next(time.Now(), tickInterval), wake)
-}
-
-// wait sleeps for d or until wake fires, and reports whether ctx is still live.
-func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
-	select {
-	case <-ctx.Done():
-	case <-wake:
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
+	return wait.ForSignal(ctx, pulse.Next(time.Now(), tickInterval), wake)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // drainTimeout bounds one OpDrain.
@@ -35,7 +36,7 @@ func (s State) stoppedPrimary(self cluster.NodeID) bool {
 func (s *Service) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	for ; ; wait(ctx, 20*time.Millisecond, nil) {
+	for ; ; wait.Sleep(ctx, 20*time.Millisecond) {
 		s.Wake()
 		c, t := s.current()
 		switch state := s.State(); {
@@ -64,7 +65,7 @@ func (s *Service) awaitStandbys(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*tickInterval)
 	defer cancel()
 	for _, n := range s.State().ClusterState.Nodes {
-		for unaware := !n.Witness; unaware && wait(ctx, 20*time.Millisecond, nil); {
+		for unaware := !n.Witness; unaware && wait.Sleep(ctx, 20*time.Millisecond); {
 			st, err := s.statusOf(ctx, n.ID)
 			unaware = err == nil && st.URL != "" && !st.Drained
 		}
@@ -74,7 +75,7 @@ func (s *Service) awaitStandbys(ctx context.Context) {
 // listBackups describes the backups of a cluster that has been stopped since this agent started. An
 // earlier description stays, so that the next scheduler can tell what has been lost since.
 func (t *term) listBackups(ctx context.Context, a *archive.Archive) {
-	for delay := time.Duration(0); t.service.Status().Backups == 0 && wait(ctx, delay, nil); delay = auditRetry {
+	for delay := time.Duration(0); t.service.Status().Backups == 0 && wait.Sleep(ctx, delay); delay = auditRetry {
 		if c, err := new(archive.Tracker).Load(ctx, a); err == nil { // the audit reports a failure
 			t.share(func(x *api.SharedArchiveStatus) { x.BackupSummary, _, _ = summarize(c) })
 			return
@@ -88,7 +89,7 @@ const FirstUploadWait = 15 * time.Second
 // AwaitFirstUpload waits while this primary is about to archive the WAL that it had at its start. A
 // restore would lack that WAL, and so would a successor that was cloned since. A failing archive delays nothing.
 func (s *Service) AwaitFirstUpload(ctx context.Context) {
-	for ; ctx.Err() == nil; wait(ctx, 20*time.Millisecond, nil) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 20*time.Millisecond) {
 		_, t := s.current()
 		if t == nil || time.Since(t.began) > FirstUploadWait {
 			return
@@ -128,7 +129,7 @@ func Drain(ctx context.Context, within time.Duration, send func(Request) (Respon
 func retry(ctx context.Context, within time.Duration, try func() error) error {
 	for began := time.Now(); ; {
 		err := try()
-		if err == nil || time.Since(began) > within || !wait(ctx, 500*time.Millisecond, nil) {
+		if err == nil || time.Since(began) > within || !wait.Sleep(ctx, 500*time.Millisecond) {
 			return err
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
@@ -76,7 +77,7 @@ func (t *term) matches(s State) bool {
 }
 
 func (t *term) run() {
-	for delay := startDelay; wait(t.ctx, delay, nil); delay = tickInterval {
+	for delay := startDelay; wait.Sleep(t.ctx, delay); delay = tickInterval {
 		err := t.archive()
 		t.mu.Lock()
 		t.shipper, t.startErr = nil, err
@@ -242,7 +243,7 @@ func (t *term) awaitShipper(ctx context.Context) (*ship.Shipper, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		wait(ctx, 10*time.Millisecond, nil)
+		wait.Sleep(ctx, 10*time.Millisecond)
 	}
 }
 
@@ -341,7 +342,7 @@ func (t *term) uploadPast(ctx context.Context, shipper *ship.Shipper, lsn xlog.L
 			return err
 		case durable > lsn:
 			return shipper.Flush(ctx, durable)
-		case !wait(ctx, 5*time.Millisecond, nil):
+		case !wait.Sleep(ctx, 5*time.Millisecond):
 			return ctx.Err()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // verifications is what the scheduler and keepVerifying tell each other. term.mu guards it.
@@ -44,7 +45,7 @@ func (t *term) keepVerifying(ctx context.Context, a *archive.Archive, shipper *s
 		}
 		t.mu.Unlock()
 		t.stale.Store(true)
-		notify(t.requests.wake)
+		wait.Signal(t.requests.wake)
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A backup, a verification or a restore keeps several CPUs busy, so it runs in a child process at Postgres's
@@ -128,7 +129,7 @@ func (s *Service) runWorker(ctx context.Context, o order, progress archive.Progr
 
 // watchPrograms shows that pg_verifybackup, replay and pg_amcheck are at work.
 func (s *Service) watchPrograms(ctx context.Context, worker int) {
-	for wait(ctx, 5*tickInterval, nil) {
+	for wait.Sleep(ctx, 5*tickInterval) {
 		moved := bytesMovedBelow(worker)
 		s.updateJob(OpVerify, func(j *api.BackupJob) { j.ProgramsMB = moved >> 20 })
 	}

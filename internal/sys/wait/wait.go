@@ -19,6 +19,16 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
+// ForSignal is a Sleep that also ends when it receives from wake.
+func ForSignal(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
+	select {
+	case <-ctx.Done():
+	case <-wake:
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
 // Until calls done at once and then every interval, until it returns true.
 // If ctx ends first, Until returns its cause.
 func Until(ctx context.Context, interval time.Duration, done func() bool) error {
