@@ -1,7 +1,5 @@
 package advise
 
-import "time"
-
 // Engine is a database engine.
 type Engine string
 
@@ -34,9 +32,6 @@ const (
 	minute = 60 * second
 	hour   = 60 * minute
 )
-
-// Ms converts a duration to the unit of Needs.
-func Ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 // WithDefaults sets the size and the limits to no loss and automatic failover. SQLite may lose a second
 // and, outside Kubernetes, wait for a person.

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Catalog is a snapshot of an archive: its backups and its WAL along one timeline.
@@ -226,7 +227,7 @@ type Range struct {
 // Format prints the range in a time zone, rounded inwards.
 func (r Range) Format(zone *time.Location) string {
 	from := r.From.Add(time.Millisecond - 1)
-	return fmt.Sprintf("%s to %s (LSN %s to %s)", from.In(zone).Format(archiveapi.TimeFormat), later(from, r.To).In(zone).Format(archiveapi.TimeFormat), r.FromLSN, r.ToLSN)
+	return fmt.Sprintf("%s to %s (LSN %s to %s)", from.In(zone).Format(archiveapi.TimeFormat), timemath.Later(from, r.To).In(zone).Format(archiveapi.TimeFormat), r.FromLSN, r.ToLSN)
 }
 
 // Ranges returns the restorable ranges, oldest first.
@@ -240,7 +241,7 @@ func (c *Catalog) Ranges() []Range {
 		if n := len(ranges); n == 0 || ranges[n-1].ToLSN != end {
 			ranges = append(ranges, Range{From: b.EndTime, FromLSN: b.EndLSN, ToLSN: end})
 		}
-		ranges[len(ranges)-1].To = later(until, b.EndTime)
+		ranges[len(ranges)-1].To = timemath.Later(until, b.EndTime)
 	}
 	return ranges
 }

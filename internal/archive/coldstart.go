@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // conflictsAtColdStarts reports whether the archive holds another history at one of own.Starts.
@@ -58,7 +59,7 @@ func startIsMissing(s archiveapi.ColdStart, pieces []piece) bool {
 	var lastCommit time.Time
 	for _, p := range pieces {
 		if p.end >= s.End {
-			lastCommit = later(lastCommit, p.lastCommit)
+			lastCommit = timemath.Later(lastCommit, p.lastCommit)
 		}
 	}
 	return !lastCommit.IsZero() && lastCommit.Before(s.Commit)

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // digestLength is how many hexadecimal digits of a SHA-256 a tail's key has.
@@ -101,7 +102,7 @@ func (x *Index) pieces() (all []piece) {
 // Tip returns the end of the latest timeline. It is zero without WAL.
 func (x *Index) Tip() (t archiveapi.Tip) {
 	for _, p := range x.pieces() {
-		t = archiveapi.Tip{Timeline: p.segment.Timeline, End: p.end, LastCommit: later(t.LastCommit, p.lastCommit)}
+		t = archiveapi.Tip{Timeline: p.segment.Timeline, End: p.end, LastCommit: timemath.Later(t.LastCommit, p.lastCommit)}
 	}
 	return t
 }
@@ -247,17 +248,17 @@ func commitsAfterFork(own LocalWAL, common, afterFork []piece, fork xlog.LSN) bo
 // two segments before the fork. next is the first piece that ends after the fork.
 func lastCommitBeforeFork(own LocalWAL, common []piece, next piece, fork xlog.LSN) (last time.Time) {
 	for _, p := range common {
-		last = later(last, p.lastCommit)
+		last = timemath.Later(last, p.lastCommit)
 	}
 	size := next.segment.Size()
 	for end, n := fork, 0; n < 2 && end > size; n++ {
 		s := own.History.Segment(end-1, size)
 		data, err := own.Read(s.Start, end)
 		if err == nil {
-			last = later(last, SegmentData{s, data}.lastCommit())
+			last = timemath.Later(last, SegmentData{s, data}.lastCommit())
 		} else if n == 0 && next.segment.Start < fork {
 			// Without the segment at the fork, assume that the last commit of next precedes the fork.
-			last = later(last, next.lastCommit)
+			last = timemath.Later(last, next.lastCommit)
 		}
 		end = s.Start
 	}

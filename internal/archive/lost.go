@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 const (
@@ -53,7 +54,7 @@ func (x *Index) recordLost(ctx context.Context, own LocalWAL) error {
 		}
 		tip := archiveapi.Tip{Timeline: b.Timeline}
 		for _, p := range afterFork {
-			tip.End, tip.LastCommit = p.end, later(tip.LastCommit, p.lastCommit)
+			tip.End, tip.LastCommit = p.end, timemath.Later(tip.LastCommit, p.lastCommit)
 		}
 		if err := x.archive.putLostOnce(ctx, tip); err != nil {
 			return fmt.Errorf("record the lost commits of timeline %d: %w", b.Timeline, err)

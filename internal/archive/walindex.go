@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Index is a listing of an archive's WAL on all timelines.
@@ -92,7 +93,7 @@ func (e entry) stored(s xlog.Segment) (end xlog.LSN, until time.Time) {
 	end = s.Start
 	for _, t := range e.tails {
 		if t.start <= end {
-			end, until = max(end, t.end), later(until, t.lastCommit)
+			end, until = max(end, t.end), timemath.Later(until, t.lastCommit)
 		}
 	}
 	return end, until

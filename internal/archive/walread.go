@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Stream is the archived WAL along one timeline's history.
@@ -92,7 +93,7 @@ func (w *Stream) Reach(from xlog.LSN) (end xlog.LSN, until time.Time) {
 	for s := w.Segment(from); ; s = w.Segment(s.End) {
 		s = w.skipRun(s)
 		end, t := w.inherited(s, w.entry(s)).stored(s)
-		until = later(until, t)
+		until = timemath.Later(until, t)
 		if end < s.End || end >= w.End {
 			return max(from, min(end, w.End)), until
 		}
@@ -320,7 +321,7 @@ func (w *Stream) LastAbandonedCommit(t xlog.Timeline) (last time.Time) {
 			continue
 		}
 		if end, until := e.stored(s); end > w.History.End(t) {
-			last = later(last, until)
+			last = timemath.Later(last, until)
 		}
 	}
 	return last

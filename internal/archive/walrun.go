@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // run stands for consecutive segments that each have a file, a checksum and nothing else. An
@@ -29,7 +30,7 @@ type run struct {
 func (e entry) plain() bool { return e.key != "" && e.sha256 != "" && len(e.objects) == 2 }
 
 func (r *run) add(s xlog.Segment, e entry) {
-	r.last, r.lastSHA256, r.lastCommit = s, e.sha256, later(r.lastCommit, e.lastCommit)
+	r.last, r.lastSHA256, r.lastCommit = s, e.sha256, timemath.Later(r.lastCommit, e.lastCommit)
 	contents, written := fnv.New64a(), fnv.New64a()
 	for _, o := range e.objects {
 		r.bytes += o.Size

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 const (
@@ -94,17 +95,10 @@ func (a *Archive) checkUnclaimed(ctx context.Context, s xlog.Segment, sum string
 func (s SegmentData) lastCommit() (last time.Time) {
 	_ = wal.NewScanner(s.Start, s.Size()).Scan(s.Data, func(r wal.Record) {
 		if t, ok := (xlog.Record{Record: r}).CommitTime(); ok {
-			last = later(last, t)
+			last = timemath.Later(last, t)
 		}
 	})
 	return last
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
 }
 
 // putMarker stores an empty object, whose key is all that it says.

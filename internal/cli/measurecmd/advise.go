@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 type adviseFlags struct {
@@ -66,7 +67,7 @@ func (o *adviseFlags) registerNeeds(cmd *cobra.Command) {
 	}
 	ms := func(text string) (float64, error) {
 		d, err := config.ParseDuration(text)
-		return advise.Ms(d), err
+		return timemath.Millis(d), err
 	}
 	gb := func(text string) (float64, error) {
 		bytes, err := config.ParseBytes(strings.TrimSuffix(text, "/month"))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/measure/stats"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Assess judges evidence. It is a pure function: the same evidence gives the
@@ -447,15 +448,15 @@ func (a *assessor) waits() {
 // cost says how it was sampled.
 func (a *assessor) cost() {
 	c := &a.d.Sampling
-	c.Samples, c.AskedMs, c.Sessions = len(a.e.Samples), ms(a.e.Asked), round(a.sessions.mean(), 1)
+	c.Samples, c.AskedMs, c.Sessions = len(a.e.Samples), timemath.Millis(a.e.Asked), round(a.sessions.mean(), 1)
 	if c.Samples < 2 {
 		return
 	}
 	span := a.e.Samples[c.Samples-1].At - a.e.Samples[0].At
-	c.IntervalMs = round(ms(span)/float64(c.Samples-1), 2)
+	c.IntervalMs = round(timemath.Millis(span)/float64(c.Samples-1), 2)
 	took := make([]float64, 0, c.Samples)
 	for _, s := range a.e.Samples {
-		took = append(took, ms(s.Took))
+		took = append(took, timemath.Millis(s.Took))
 	}
 	c.QueryMs = round(stats.Median(took), 3)
 	spent := time.Duration(c.Samples) * quick(a.e.Samples, a.e.PingMs)
@@ -474,8 +475,6 @@ func (a *assessor) part(name string) *Part {
 	}
 	return nil
 }
-
-func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
 func roundPtr(p *float64, digits int) *float64 {
 	if p == nil {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // crossCheck holds the sampled parts against the server's own counters.
@@ -39,7 +41,7 @@ func (a *assessor) crossCheck() {
 		}
 	}
 	if v, ok := a.e.delta("pg_stat_database", nil, "active_time"); ok && !a.uncounted {
-		own := ms(a.e.OwnQuery) // our own session is active while it asks
+		own := timemath.Millis(a.e.OwnQuery) // our own session is active while it asks
 		a.d.CounterMs = new(round(perTx(max(v-own, 0)), 4))
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Options say what to look at and for how long.
@@ -105,7 +107,7 @@ func (c *collector) collect(ctx context.Context) error {
 	id := c.s.id
 	c.ev.Server = id.server(c.cfg)
 	c.ev.Asked = c.opts.Interval
-	c.ev.LoginMs = ms(c.s.login)
+	c.ev.LoginMs = timemath.Millis(c.s.login)
 	c.ev.Partial = !id.allStats
 	c.m = findMachine(c.s.conn.PgConn().Conn().RemoteAddr(), id)
 	if c.m != nil {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Failover is one change of primary as one node saw it; a moment that it did not
@@ -52,7 +53,7 @@ func MergeFailovers(answers []*Local) []Phases {
 			if f.To != "" {
 				m.To = f.To
 			}
-			m.Silent = later(m.Silent, f.Silent)
+			m.Silent = timemath.Later(m.Silent, f.Silent)
 			m.Began, m.Named = earlier(m.Began, f.Began), earlier(m.Named, f.Named)
 			if f.To == l.Node {
 				m.Promoted, m.Opened = f.Promoted, f.Opened
@@ -73,7 +74,7 @@ func MergeFailovers(answers []*Local) []Phases {
 			if t.IsZero() || t.Before(since) {
 				return nil
 			}
-			v := float64(t.Sub(since)) / float64(time.Millisecond)
+			v := timemath.Millis(t.Sub(since))
 			return &v
 		}
 		out = append(out, Phases{Epoch: uint64(f.Epoch), From: string(f.From), To: string(f.To), At: f.Began, Planned: f.Planned,
@@ -85,13 +86,6 @@ func MergeFailovers(answers []*Local) []Phases {
 
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
 		return b
 	}
 	return a

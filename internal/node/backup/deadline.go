@@ -9,6 +9,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -38,7 +39,7 @@ type deadline struct {
 // overdue says why the job needs attention, or returns "". It leaves the time to end a stalled
 // job and to begin it again on another member.
 func (d deadline) overdue(now time.Time) string {
-	late, still := now.Sub(d.due), now.Sub(later(d.due, d.moved))
+	late, still := now.Sub(d.due), now.Sub(timemath.Later(d.due, d.moved))
 	switch {
 	case d.due.IsZero():
 		return ""

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -107,7 +108,7 @@ func (sc *scheduler) run(ctx context.Context) {
 func (sc *scheduler) expectBackup() {
 	due := sc.service.Status().NextBackup
 	if sc.backupIsDue() {
-		due = later(sc.began, sc.backupRetry.until)
+		due = timemath.Later(sc.began, sc.backupRetry.until)
 	}
 	sc.expect(alarm.BackupFailed, due, sc.settings.policy.BackupEvery)
 }
@@ -205,13 +206,6 @@ func skippedError(id string, skipped []string) error {
 	}
 	return fmt.Errorf("backup %s lacks these symbolic links or special files in the data directory, and what they point to: %s. Remove them or replace them with copies, then run `holdfast backup create`",
 		id, strings.Join(skipped[:min(len(skipped), 10)], ", "))
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
 }
 
 func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response) {

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -54,7 +55,7 @@ func (t *term) nextVerification(begin bool) (v verifications, due time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.verifications.candidate != "" {
-		due = later(t.verifications.last.Add(t.settings.policy.VerifyEvery), t.began)
+		due = timemath.Later(t.verifications.last.Add(t.settings.policy.VerifyEvery), t.began)
 	}
 	if begin && !due.IsZero() && !time.Now().Before(due) {
 		t.verifications.running = t.verifications.candidate
@@ -87,7 +88,7 @@ func (t *term) noteVerifications(candidate string, takenBy cluster.NodeID, lates
 	if lost {
 		v.last = time.Time{}
 	}
-	v.candidate, v.takenBy, v.last = candidate, takenBy, later(v.last, latest.Time)
+	v.candidate, v.takenBy, v.last = candidate, takenBy, timemath.Later(v.last, latest.Time)
 	t.mu.Unlock()
 	if isNew {
 		t.report(alarm.BackupVerifyFailed, verificationError(latest))

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // DiagnosisFile is where a cell's diagnosis lies within the run folder.
@@ -211,6 +212,6 @@ func (d *diagnosis) predict(m map[string]float64) {
 
 // onDisk is a named disk as a prediction takes it.
 func onDisk(n disk.Named) diagnose.Disk {
-	ms := func(l disk.Latency) float64 { return float64(l.Median) / float64(time.Millisecond) }
+	ms := func(l disk.Latency) float64 { return timemath.Millis(l.Median) }
 	return diagnose.Disk{Name: n.Name, FlushMs: ms(n.Timing.Flush), ReadMs: ms(n.Timing.Read)}
 }

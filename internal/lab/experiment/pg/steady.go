@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/pgbench"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	pgsetup "github.com/holdfast-db/holdfast/internal/lab/setup/pg"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 const (
@@ -142,7 +143,7 @@ func slowFlush(ctx context.Context, h place.Host, diskName string, params experi
 	if err != nil {
 		return nil, err
 	}
-	ms := float64(kind.Timing.Flush.Median) / float64(time.Millisecond)
+	ms := timemath.Millis(kind.Timing.Flush.Median)
 	set := func(ctx context.Context, ms float64) error {
 		return d.SetDisk(ctx, map[string]string{"flush_ms": strconv.FormatFloat(ms, 'f', -1, 64)})
 	}

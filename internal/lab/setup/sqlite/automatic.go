@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // standIn is the application of `holdfast sqlite run`. It only shows when holdfast starts it.
@@ -147,7 +148,7 @@ func (a automatic) TakeOver(ctx context.Context) (setup.Recovery, error) {
 	a.primary, a.spare = a.spare, a.primary
 	return setup.Recovery{
 		How: "the standby took over by itself when the primary's lease had ended", Promoted: now, Done: now,
-		Metrics: map[string]float64{"promotion_ms": millis(now.Sub(began)), "standby_ready_ms": millis(a.standbyReady)},
+		Metrics: map[string]float64{"promotion_ms": timemath.Millis(now.Sub(began)), "standby_ready_ms": timemath.Millis(a.standbyReady)},
 		Events:  []setup.Event{{Kind: result.EventPromoted, What: "the standby started the application", At: now}},
 	}, nil
 }

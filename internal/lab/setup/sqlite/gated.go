@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -138,7 +139,7 @@ func (g gated) TakeOver(ctx context.Context) (setup.Recovery, error) {
 	if err != nil {
 		return rec, fmt.Errorf("%w: %s", setup.ErrNotTaken, err.Error())
 	}
-	rec.Metrics = map[string]float64{"promotion_ms": millis(rec.Done.Sub(began))}
+	rec.Metrics = map[string]float64{"promotion_ms": timemath.Millis(rec.Done.Sub(began))}
 	return rec, nil
 }
 

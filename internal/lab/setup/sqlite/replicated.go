@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/lab/result"
 	"github.com/holdfast-db/holdfast/internal/lab/setup"
 	"github.com/holdfast-db/holdfast/internal/lab/setup/s3"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Deadlines, before scaling.
@@ -224,7 +225,7 @@ func (r *replicated) promote(ctx context.Context) (setup.Recovery, error) {
 	if err != nil {
 		return rec, err
 	}
-	rec.Metrics = map[string]float64{"promotion_ms": millis(time.Since(began)), "standby_ready_ms": millis(r.standbyReady)}
+	rec.Metrics = map[string]float64{"promotion_ms": timemath.Millis(time.Since(began)), "standby_ready_ms": timemath.Millis(r.standbyReady)}
 	r.primary, r.spare = r.spare, r.primary
 	return rec, nil
 }
@@ -238,7 +239,7 @@ func (r *replicated) restoreAndReplicate(ctx context.Context) (setup.Recovery, e
 	err = r.tool.replicate(ctx, r.primary)
 	return setup.Recovery{
 		How:     "the database was restored on a spare host and replicates to a new path",
-		Metrics: map[string]float64{"restore_ms": millis(took)},
+		Metrics: map[string]float64{"restore_ms": timemath.Millis(took)},
 		Events:  []setup.Event{{Kind: result.EventPromoted, What: "the restored database became the primary", At: time.Now()}},
 	}, err
 }
@@ -269,8 +270,6 @@ func (r *replicated) Metrics(ctx context.Context) (map[string]float64, error) {
 	m := map[string]float64{"requests_per_min": float64(used.Requests) / time.Since(used.Since).Minutes()}
 	return m, r.tool.metrics(ctx, m)
 }
-
-func millis(d time.Duration) float64 { return d.Seconds() * 1000 }
 
 // withStandby is a replicated setup that follows.
 type withStandby struct{ *replicated }

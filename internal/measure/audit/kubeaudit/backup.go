@@ -11,6 +11,7 @@ import (
 	"github.com/robfig/cron/v3"
 
 	"github.com/holdfast-db/holdfast/internal/measure/audit"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 const (
@@ -218,15 +219,15 @@ func (k checker) snapshotClass(c cluster) {
 
 func (k checker) backupState(c cluster, a archive, schedules []cron.Schedule) {
 	last, _ := time.Parse(time.RFC3339, c.Status.LastSuccessfulBackup)
-	last = later(last, a.lastBackup)
+	last = timemath.Later(last, a.lastBackup)
 	var lastFailure time.Time
 	for _, b := range k.backups.near(c.object) {
 		switch {
 		case b.Spec.Cluster.Name != c.name() || !b.sameNamespace(c.object):
 		case b.Status.Phase == "completed":
-			last = later(last, b.Status.StoppedAt)
+			last = timemath.Later(last, b.Status.StoppedAt)
 		case b.Status.Phase == "failed" || b.Status.Phase == "walArchivingFailing":
-			lastFailure = later(lastFailure, b.Metadata.CreationTimestamp)
+			lastFailure = timemath.Later(lastFailure, b.Metadata.CreationTimestamp)
 		}
 	}
 	failing := lastFailure.After(last)
@@ -256,17 +257,10 @@ func (k checker) backupState(c cluster, a archive, schedules []cron.Schedule) {
 func staleAt(last time.Time, schedules []cron.Schedule) time.Time {
 	var due []time.Time
 	for _, s := range schedules {
-		due = append(due, later(s.Next(s.Next(last)), last.Add(minStaleAge)))
+		due = append(due, timemath.Later(s.Next(s.Next(last)), last.Add(minStaleAge)))
 	}
 	if len(due) == 0 {
 		return last.Add(unscheduledStaleAge)
 	}
 	return slices.MinFunc(due, time.Time.Compare)
-}
-
-func later(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
 }
