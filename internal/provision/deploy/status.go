@@ -9,34 +9,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/holdfast-db/holdfast/internal/alarm"
-	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
-// status is part of `holdfast status --json`.
-type status struct {
-	Cluster, Primary string
-	Known, Open      bool
-	Members          []member
-	Removed          []string
-	Proxies          []protocol.Proxy
-	FailoverReady    bool   `json:"failover_ready"`
-	FailoverReason   string `json:"failover_ready_reason"`
-	Archive          struct {
-		URL, Error string
-		Backups    int
-	}
-}
-
-type member struct {
-	Node, Role, State, Postgres string
-	Version                     string
-	Answers, Fenced, Promotable bool
-	InS                         bool `json:"in_s"`
-	SameZone                    bool `json:"same_zone"`
-	Alarms                      alarm.Active
-	Notify                      struct{ Receivers []json.RawMessage }
-}
+// status is the output of `holdfast status --json`, with the questions that a deployment asks of it.
+type status api.Status
 
 // pending says what the nodes are not ready for, and is empty when they are.
 func (s status) pending(nodes []*node) string {
@@ -45,7 +22,7 @@ func (s status) pending(nodes []*node) string {
 		case !listed && slices.Contains(s.Removed, n.Name) && n.found.started():
 		case !m.Answers:
 			return "the agent of " + n.Name + " to answer at " + n.Address
-		case s.Open && !n.Witness && n.Name != s.Primary && m.State != "streaming":
+		case s.Open && !n.Witness && n.Name != s.Primary && m.State != api.StateStreaming:
 			return n.Name + " to stream from the primary"
 		}
 	}
@@ -55,10 +32,10 @@ func (s status) pending(nodes []*node) string {
 	return ""
 }
 
-func (s status) member(name string) (member, bool) {
-	i := slices.IndexFunc(s.Members, func(m member) bool { return m.Node == name })
+func (s status) member(name string) (api.Member, bool) {
+	i := slices.IndexFunc(s.Members, func(m api.Member) bool { return m.Node == name })
 	if i < 0 {
-		return member{}, false
+		return api.Member{}, false
 	}
 	return s.Members[i], true
 }
@@ -79,22 +56,22 @@ func (s status) checkVersions() error {
 
 // canFailOver reports whether the cluster has the members for an automatic failover.
 func (s status) canFailOver() bool {
-	return len(s.Members) >= 3 && slices.ContainsFunc(s.Members, func(m member) bool { return m.Role == "standby" })
+	return len(s.Members) >= 3 && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Role == api.RoleStandby })
 }
 
 // unhealthy says what a member other than the named one has yet to do, or returns "".
 func (s status) unhealthy(except string) string {
 	for _, m := range s.Members {
-		follows := m.Role == "standby" || m.Role == "reader"
+		follows := m.Role == api.RoleStandby || m.Role == api.RoleReader
 		switch {
 		case m.Node == except:
 		case !m.Answers:
 			return "the agent of " + m.Node + " to answer"
 		case m.Fenced:
 			return "`holdfast unfence " + m.Node + "`"
-		case follows && m.State != "streaming":
+		case follows && m.State != api.StateStreaming:
 			return m.Node + " to stream from the primary"
-		case m.Role == "standby" && !m.InS && !m.SameZone:
+		case m.Role == api.RoleStandby && !m.InS && !m.SameZone:
 			return m.Node + " to become synchronous"
 		}
 	}
@@ -119,7 +96,7 @@ func (s status) inUpgradeOrder(nodes []*node) []*node {
 		if !m.Answers {
 			return -1
 		}
-		return slices.Index([]string{"witness", "reader", "standby", "primary"}, m.Role)
+		return slices.Index([]api.Role{api.RoleWitness, api.RoleReader, api.RoleStandby, api.RolePrimary}, m.Role)
 	}
 	return slices.SortedStableFunc(slices.Values(nodes), func(a, b *node) int { return rank(a) - rank(b) })
 }

@@ -6,10 +6,11 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 func healthy() status {
-	return status{Primary: "a", Open: true, FailoverReady: true, Members: []member{
+	return status{Primary: "a", Open: true, FailoverReady: true, Members: []api.Member{
 		{Node: "a", Role: "primary", Answers: true},
 		{Node: "b", Role: "standby", State: "streaming", Answers: true, InS: true},
 		{Node: "c", Role: "standby", State: "streaming", Answers: true, InS: true},

@@ -10,9 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/infra/remote"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/packaging"
+
+	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // An upgrade stores no state. Each step follows from what a host has and runs, so a second run continues the first.
@@ -91,7 +93,7 @@ func (d *Deployment) outdated() []*node {
 // upgradeSteps begin with a switchover on the primary, so that its host is upgraded as a standby.
 func (d *Deployment) upgradeSteps(n *node, s status) []step {
 	steps := d.hostSteps(n)
-	if n.Name != s.Primary || !s.Open || !slices.ContainsFunc(s.Members, func(m member) bool { return m.Promotable && m.Node != n.Name }) {
+	if n.Name != s.Primary || !s.Open || !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Promotable && m.Node != n.Name }) {
 		return steps
 	}
 	return slices.Insert(steps, 0, step{"switch over", func(ctx context.Context) error { return d.switchOver(ctx, n) }})

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -68,7 +69,7 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 	o := dsn.Options{User: app.Login, Database: app.Database, ChannelBinding: app.ChannelBinding}
 	for _, m := range s.Members {
 		if m.Postgres != "" {
-			o.Hosts = append(o.Hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == "reader", Primary: m.Node == s.Primary})
+			o.Hosts = append(o.Hosts, dsn.Host{Name: m.Node, Address: m.Postgres, Reader: m.Role == api.RoleReader, Primary: m.Node == s.Primary})
 		}
 	}
 	if app.Database != "" {
@@ -96,7 +97,7 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 			d.warn("%s has the alarm %s: %s", m.Node, name, m.Alarms[name])
 		}
 	}
-	r.Notifies = slices.ContainsFunc(s.Members, func(m member) bool { return len(m.Notify.Receivers) > 0 })
+	r.Notifies = slices.ContainsFunc(s.Members, func(m api.Member) bool { return len(m.Notify.Receivers) > 0 })
 	if d.Notify.Enabled() {
 		return r, d.testNotify(ctx)
 	}
