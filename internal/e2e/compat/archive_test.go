@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// An upgraded cluster continues its archive without a new backup, and 1.0 still reads it.
+// An upgraded cluster continues its archive without a new backup, and a release since 1.1 still reads it.
 func TestArchiveAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	released.EachWith(t, "archives", testArchiveAcrossAnUpgrade)
@@ -26,7 +26,7 @@ func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
 	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir(), "--profile", "patient"}})
 	first := c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 }).Archive.LastBackupID
 	load, readers := c.StartLoad(), []string{current}
-	if from.Before(released.V1) {
+	if from.Before(released.V1_1) {
 		upgradeStopped(t, c)
 		c.AwaitHealthy()
 	} else {

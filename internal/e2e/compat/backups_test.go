@@ -42,14 +42,13 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 			}
 		}
 
-		followsWAL := !from.Before(released.V1_1) // 1.0 compares all pages, and writes no outline for a later increment
 		follows := countFollows(t, upgraded)
 		upgradeAgent(t, upgraded)
 		upgraded.Binary = current
 		// Status is healthy sooner if this agent led Raft. A backup that it starts then is cancelled, and the primary takes it.
 		c.Await("the new agent to follow", func(api.Status) bool { return countFollows(t, upgraded) > follows })
 		c.AwaitHealthy()
-		backUp(true, followsWAL, "--incremental") // on a parent of the earlier release
+		backUp(true, true, "--incremental") // on a parent of the earlier release
 		backUp(true, true, "--incremental")
 		verify()
 		backUp(false, false)
@@ -59,7 +58,7 @@ func TestBackupsOfTwoReleases(t *testing.T) {
 
 		switchover(c, upgraded)
 		c.AwaitHealthy()
-		backUp(true, followsWAL, "--incremental") // by the earlier release
+		backUp(true, true, "--incremental") // by the earlier release
 		verify()
 		former := earlier.Incarnation()
 		upgraded.MustRun("reinit", earlier.Name)

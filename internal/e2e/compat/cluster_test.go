@@ -157,11 +157,11 @@ func testRollingUpgrade(t *testing.T, from released.Release) {
 	}
 }
 
-// TestStoppedUpgrade upgrades a cluster from before 1.0 with all agents stopped.
+// TestStoppedUpgrade upgrades a cluster from before 1.1 with all agents stopped.
 func TestStoppedUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	released.Each(t, func(t *testing.T, from released.Release) {
-		if !from.Before(released.V1) {
+		if !from.Before(released.V1_1) {
 			testenv.SkipNotApplicable(t, "TestRollingUpgrade covers this release")
 		}
 		c := clustertest.Start(t, clustertest.Options{Binary: buildReleased(t, from)})
@@ -232,11 +232,7 @@ func switchover(c *clustertest.Cluster, to *clustertest.Node) {
 		if c.AwaitHealthy().Primary == to.Name {
 			return nil
 		}
-		r := to.Run("switchover", to.Name)
-		if strings.Contains(r.Stderr, "it is unknown whether there are any") { // an old agent cannot list its unlogged tables
-			r = to.Run("switchover", to.Name, "--yes")
-		}
-		return fmt.Errorf("%s", r)
+		return fmt.Errorf("%s", to.Run("switchover", to.Name))
 	})
 }
 

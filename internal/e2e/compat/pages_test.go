@@ -13,10 +13,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// Release 1.0 knows no batches of pages. Members of both releases must still compare every page.
+// Members of two releases compare every page.
 func TestPageCheckWithReleasedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, Binary: buildReleased(t, released.V1), InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, Binary: buildReleased(t, released.V1_1), InitFlags: []string{"--profile", "patient"}})
 	primary, standby := c.Primary(), c.Standbys()[0]
 	standby.StopAgent()
 	standby.Binary = testbin.Build(t)

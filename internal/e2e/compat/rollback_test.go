@@ -17,10 +17,10 @@ import (
 
 const countOrders = "SELECT count(*) FROM public.orders"
 
-// After a rollback by today's agents, 1.0 still reads the archive.
+// After a rollback by today's agents, 1.1 still reads the archive.
 func TestRollbackAcrossAnUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	old := buildReleased(t, released.V1)
+	old := buildReleased(t, released.V1_1)
 	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir(), "--profile", "patient"}})
 	c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 })
 	last := c.Primary()

@@ -32,7 +32,7 @@ func upgradeAgent(t *testing.T, n *clustertest.Node) {
 	n.Start()
 }
 
-// upgradeStopped stops every agent, and then starts today's. That is how a cluster from before 1.0 upgrades.
+// upgradeStopped stops every agent, and then starts today's. That is how a cluster from before 1.1 upgrades.
 func upgradeStopped(t *testing.T, c *clustertest.Cluster) {
 	current := testbin.Build(t)
 	for _, n := range c.Nodes {
@@ -93,7 +93,7 @@ func TestUnfinishedMajorUpgrade(t *testing.T) {
 			obstacle := preventClones(t, primary)
 			background(t, primary, append(upgrade, "--yes")...)
 			c.Await("a failed clone", cloneFailed)
-			if from.Before(released.V1) {
+			if from.Before(released.V1_1) {
 				upgradeStopped(t, c)
 			} else {
 				for _, n := range c.Nodes {
@@ -141,7 +141,7 @@ func TestUnfinishedImport(t *testing.T) {
 		c, source := startReleased(t, from), startSource(t)
 		c.Primary().MustRun("import", "start", source)
 		awaitImport(c, "an import that is ready", func(s pgimport.Status) bool { return s.Ready })
-		if from.Before(released.V1) {
+		if from.Before(released.V1_1) {
 			upgradeStopped(t, c)
 			c.AwaitHealthy()
 		}

@@ -43,12 +43,9 @@ func (h *history) bootstrap() {
 			profile = "default" // it has no other slow one
 		}
 	}
-	flags := []string{"--mode", "preferred"}
+	flags := []string{"--mode", "preferred", "--archive", "none"}
 	if h.start.required {
 		flags[1] = "required"
-	}
-	if h.installed().release != released.V1 { // 1.0 knows no such value
-		flags = append(flags, "--archive", "none")
 	}
 	for range h.start.members {
 		m := h.newHost()

@@ -20,7 +20,7 @@ const recordMessages = `printf '#!/bin/sh\necho "$HOLDFAST_SEVERITY $HOLDFAST_TI
 func TestDeployUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	network := sshtest.NewDebian(t)
-	release := released.V1.Build(t, t.TempDir())
+	release := released.V1_1.Build(t, t.TempDir())
 	s := network.Servers(t, "", "a", "b", "c", "web")
 	members, web := s[:3], s[3]
 	dir, notify := t.TempDir()+"/orders", t.TempDir()+"/notify.yaml"
@@ -29,7 +29,7 @@ func TestDeployUpgrade(t *testing.T) {
 		m.Shell(t, recordMessages)
 	}
 	args := []string{dir, "--ssh-config", network.Config, "--timeout", "3m"}
-	runRelease(t, release, "cluster", "init", "orders", "--out", dir, "--data", dataDir, "--profile", "patient", "--notify", notify,
+	runRelease(t, release, "cluster", "init", "orders", "--out", dir, "--data", dataDir, "--profile", "patient", "--notify", notify, "--archive", "none",
 		"--node", "a="+s[0].Addr, "--node", "b="+s[1].Addr, "--node", "c="+s[2].Addr)
 	runRelease(t, release, append([]string{"cluster", "deploy"}, args...)...)
 	before := deploy(t, args...)
@@ -56,7 +56,7 @@ func TestDeployUpgrade(t *testing.T) {
 	process, wait := start(t, command...)
 	eventually(t, "the first new program", func(ctx context.Context) bool {
 		version, _ := named(s, first).SSH.Script(ctx, "holdfast version")
-		return version != "" && !strings.Contains(version, string(released.V1))
+		return version != "" && !strings.Contains(version, string(released.V1_1))
 	})
 	must(t, process.Signal(os.Interrupt))
 	wait(130)

@@ -90,6 +90,6 @@ func checkPeers(announced map[cluster.NodeID]int) error {
 	if len(old) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: holdfast on %s is older than 1.0, and cannot run beside this version: upgrade every member to 1.0 first, or stop all agents and upgrade them together",
+	return fmt.Errorf("%w: holdfast on %s is older than 1.0, and cannot run beside this version: upgrade through 1.0 and 1.1, or stop all agents and upgrade them together",
 		process.ErrRefused, strings.Join(old, ", "))
 }

@@ -190,7 +190,7 @@ func portOf(address string) int {
 	return port
 }
 
-// checkJoinVersions refuses to install this version on a new member of a cluster from before 1.0.
+// checkJoinVersions refuses to install this version on a new member of a cluster from before 1.1.
 func (d *Deployment) checkJoinVersions(ctx context.Context) error {
 	installs := slices.ContainsFunc(d.nodes, func(n *node) bool { return n.found.version == "" })
 	if !installs || !slices.ContainsFunc(d.nodes, func(n *node) bool { return n.found.started() }) {

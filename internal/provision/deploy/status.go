@@ -40,15 +40,15 @@ func (s status) member(name string) (api.Member, bool) {
 	return s.Members[i], true
 }
 
-// numberedVersion matches 1.0 and later. Earlier builds report their commit or "dev".
-var numberedVersion = regexp.MustCompile(`^v?[1-9]\d*\.\d`)
+// supportedVersion matches 1.1 and later. Builds before 1.0 report their commit or "dev".
+var supportedVersion = regexp.MustCompile(`^v?(1\.[1-9]|([2-9]|[1-9]\d+)\.\d)`)
 
-// checkVersions refuses a cluster with an agent from before 1.0, which cannot run beside this version.
+// checkVersions refuses a cluster with an agent from before 1.1, which cannot run beside this version.
 func (s status) checkVersions() error {
 	for _, m := range s.Members {
-		if m.Version != "" && !numberedVersion.MatchString(m.Version) {
-			return fmt.Errorf("%w, and no host was changed: %s runs holdfast %s, which is older than 1.0. "+
-				"Upgrade the cluster with holdfast 1.0 first, or stop all agents and upgrade them together", ErrRefused, m.Node, m.Version)
+		if m.Version != "" && !supportedVersion.MatchString(m.Version) {
+			return fmt.Errorf("%w, and no host was changed: %s runs holdfast %s, which is older than 1.1. "+
+				"Upgrade the cluster with holdfast 1.1 first, or stop all agents and upgrade them together", ErrRefused, m.Node, m.Version)
 		}
 	}
 	return nil

@@ -65,8 +65,8 @@ func TestUpgradeOrder(t *testing.T) {
 
 func TestCheckVersions(t *testing.T) {
 	for version, refused := range map[string]bool{
-		"": false, "1.0.0": false, "1.0.0+dev": false, "1.1.0+git20270105104500.018d9c97.dirty": false, "10.2.0": false,
-		"dev": true, "f7e337f": true, "117dbc9a": true, "17a95f6-dirty": true, "v0.4.0": true,
+		"": false, "1.1.0": false, "1.1.0+dev": false, "1.10.0": false, "2.0.0": false, "1.1.0+git20270105104500.018d9c97.dirty": false, "10.2.0": false,
+		"1.0.0": true, "1.0.0+dev": true, "dev": true, "f7e337f": true, "117dbc9a": true, "17a95f6-dirty": true, "v0.4.0": true,
 	} {
 		s := healthy()
 		s.Members[1].Version = version

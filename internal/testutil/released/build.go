@@ -9,7 +9,7 @@ import (
 )
 
 // Rolling returns the releases that upgrade to today's version node by node, oldest first.
-func Rolling() []Release { return slices.Clone(all[slices.Index(all, V1):]) }
+func Rolling() []Release { return slices.Clone(all[slices.Index(all, V1_1):]) }
 
 // EachRolling is Each for those releases.
 func EachRolling(t *testing.T, f func(*testing.T, Release)) {

@@ -25,9 +25,9 @@ const (
 	First  Release = "4d807f9"
 	Second Release = "daba46d"
 	Fifth  Release = "f7e337f"
-	// V1 is 1.0, the oldest release whose programs run beside today's.
+	// V1 is 1.0.
 	V1 Release = "9807386d"
-	// V1_1 is 1.1.
+	// V1_1 is 1.1, the oldest release whose programs run beside today's.
 	V1_1 Release = "3182f497"
 )
 
@@ -131,7 +131,7 @@ func Keeps(t testing.TB, name string, today []string, retired ...string) {
 	}
 }
 
-const retireAdvice = "Retire it only if stored data still opens, unchanged or through a tested migration, and a cluster of 1.0 " +
+const retireAdvice = "Retire it only if stored data still opens, unchanged or through a tested migration, and a cluster of 1.1 " +
 	"still upgrades node by node. If the manual shows it, users must gain, and the changelog needs the upgrade step."
 
 // Lines returns the lines of one file.
