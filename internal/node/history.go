@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -118,9 +117,6 @@ func (h *historyLink) serveAdmin(ctx context.Context, q history.Request) history
 				answers[i], err = h.store.Read(q)
 			} else {
 				err = h.client.Post(ctx, m.Name, history.Path, q, &answers[i])
-			}
-			if errors.Is(err, errors.ErrUnsupported) {
-				err = errors.New("its version of holdfast keeps no history")
 			}
 			if err != nil {
 				answers[i] = history.Period{Missing: []string{fmt.Sprintf("%s (%s)", m.Name, api.ShortError(err))}}

@@ -43,11 +43,7 @@ func newFailoverCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			text, err := announcedLoss(s, r, allowUnreplayed)
-			if err != nil {
-				return command.WithCode(command.ExitRefused, err)
-			}
-			if err := command.Confirm(env, yes, failoverCost(s, text)); err != nil {
+			if err := command.Confirm(env, yes, failoverCost(s, r.Text)); err != nil {
 				return err
 			}
 			c.Confirm = r.Announcement
@@ -77,18 +73,6 @@ func newFailoverCmd(env command.Env) *cobra.Command {
 	localnode.AllowUnreplayedFlag(cmd, &allowUnreplayed)
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
-}
-
-// announcedLoss returns the agent's text. An older agent, here or as the Raft leader, has not
-// considered the archive, which needs the same consent as an archive that cannot be read.
-func announcedLoss(s api.Status, r api.Reply, allowUnreplayed bool) (string, error) {
-	a := r.Announcement
-	if s.Archive.URL == "" || a == nil || a.Archive != "" {
-		return r.Text, nil
-	}
-	offer := cluster.ArchiveOffer{Member: cluster.Member{Node: a.Candidate},
-		Problem: "this agent or the Raft leader runs an older version, so upgrade holdfast there and restart the agent"}
-	return r.Text + offer.Describe(allowUnreplayed), offer.Check(allowUnreplayed)
 }
 
 // failoverCost returns the agent's description of the possible data loss. It adds a warning first

@@ -34,8 +34,6 @@ type pair struct {
 	local, peer *Service
 	files       map[string]api.Fork // of the tables small, large and last
 	requests    atomic.Int64
-	// released makes the peer ignore the fields that release 1.0 does not know.
-	released bool
 }
 
 func newPair(t *testing.T) *pair {
@@ -70,9 +68,6 @@ func newPair(t *testing.T) *pair {
 
 func (p *pair) send(ctx context.Context, _ cluster.NodeID, req Request) (out Response, err error) {
 	p.requests.Add(1)
-	if p.released {
-		req.MaxAge, req.More = 0, nil
-	}
 	text, err := json.Marshal(p.peer.Serve(ctx, req))
 	if err != nil {
 		return out, err
@@ -99,10 +94,6 @@ func TestCheckAsksInBatches(t *testing.T) {
 	if n := p.requests.Load(); n > batches || len(clean.Damage) > 0 || len(clean.Last.NotCompared) > 0 {
 		t.Errorf("%d requests, want at most %d; status %+v", n, batches, clean)
 	}
-	p.released = true
-	if st := p.check(t); len(st.Damage) > 0 || len(st.Last.NotCompared) > 0 || st.Last.Bytes != clean.Last.Bytes {
-		t.Errorf("with a released peer: %+v", st)
-	}
 
 	// Only the peer's copy reveals these. The second lies beyond the chunks that the file's size suggests.
 	must(t, os.Truncate(p.local.dir.file(p.files["small"], 0), 2*pageSize))
@@ -113,16 +104,13 @@ func TestCheckAsksInBatches(t *testing.T) {
 		{File: p.files["large"], Block: chunkBlocks, Through: 2 * chunkBlocks, Problem: api.PageTruncated},
 		{File: p.files["last"], Problem: api.PageZeroed},
 	}
-	for _, p.released = range []bool{false, true} {
-		p.local.saved.Findings = nil
-		got := p.check(t).Damage
-		for _, w := range want {
-			same := func(f api.PageFinding) bool {
-				return f.File == w.File && f.Block == w.Block && f.Problem == w.Problem && f.Through >= w.Through
-			}
-			if len(got) != len(want) || !slices.ContainsFunc(got, same) {
-				t.Errorf("released %t: got %+v, want %+v", p.released, got, w)
-			}
+	got := p.check(t).Damage
+	for _, w := range want {
+		same := func(f api.PageFinding) bool {
+			return f.File == w.File && f.Block == w.Block && f.Problem == w.Problem && f.Through >= w.Through
+		}
+		if len(got) != len(want) || !slices.ContainsFunc(got, same) {
+			t.Errorf("got %+v, want %+v", got, w)
 		}
 	}
 }

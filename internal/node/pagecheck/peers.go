@@ -44,7 +44,6 @@ type Request struct {
 	WithData bool             `json:"with_data,omitempty"`
 
 	// MaxAge asks for a batch: the chunks From and More, each read at most this many nanoseconds ago.
-	// Release 1.0 ignores both fields, and answers with a Sample of From.
 	MaxAge time.Duration `json:"max_age,omitempty"`
 	More   []Cursor      `json:"more,omitempty"`
 }
@@ -241,16 +240,12 @@ func (s *Service) askPeersForBatch(ctx context.Context, peers []Peer, req Reques
 func (s *Service) askPeer(ctx context.Context, node cluster.NodeID, req Request) (samples []sample) {
 	req.Op = opSample
 	chunks := append([]Cursor{req.From}, req.More...)
-	for knowsBatches := true; len(samples) < len(chunks); {
+	for len(samples) < len(chunks) {
 		rest := chunks[len(samples):]
-		req.From, req.More = rest[0], nil
-		if knowsBatches {
-			req.More = rest[1:]
-		}
+		req.From, req.More = rest[0], rest[1:]
 		out, err := s.sendWithTimeout(ctx, node, req)
 		answered := []sample{out.Sample}
-		knowsBatches = out.Samples != nil
-		if err == nil && knowsBatches {
+		if err == nil && req.MaxAge != 0 {
 			answered, err = unpack(out.Samples)
 		}
 		if err != nil {

@@ -311,31 +311,21 @@ type checkPending struct{ step string }
 func (e *checkPending) Error() string { return e.step }
 
 // awaitCheck returns the result of the check with this token, and begins it if no other runs.
-// Older clients send no token, and wait in a single request.
 func (r *Runner) awaitCheck(ctx context.Context, token string, spec state.Spec) (check.Result, error) {
-	oldClient := token == ""
-	if oldClient {
-		token = connect.NewID()
-		defer r.dropCheck(func(c *checkJob) bool { return c.token == token })
+	c := r.joinCheck(ctx, token, spec)
+	step, done := "waiting for another check", chan struct{}(nil)
+	if c.token == token {
+		c.asked.Store(time.Now().UnixNano())
+		step, done = *c.step.Load(), c.done
 	}
-	for {
-		c := r.joinCheck(ctx, token, spec)
-		step, done := "waiting for another check", chan struct{}(nil)
-		if c.token == token {
-			c.asked.Store(time.Now().UnixNano())
-			step, done = *c.step.Load(), c.done
-		}
-		select {
-		case <-done:
-			r.dropCheck(func(now *checkJob) bool { return now == c })
-			return c.result, c.err
-		case <-ctx.Done():
-			return check.Result{}, errors.New("the check takes longer than this version of the command can wait: upgrade holdfast on this host")
-		case <-time.After(checkPoll):
-		}
-		if !oldClient {
-			return check.Result{}, &checkPending{step}
-		}
+	select {
+	case <-done:
+		r.dropCheck(func(now *checkJob) bool { return now == c })
+		return c.result, c.err
+	case <-ctx.Done():
+		return check.Result{}, context.Cause(ctx)
+	case <-time.After(checkPoll):
+		return check.Result{}, &checkPending{step}
 	}
 }
 

@@ -202,7 +202,7 @@ func (d *Deployment) startProxy(ctx context.Context, p *proxyHost, verb string) 
 		err = d.poll(ctx, min(d.Timeout, 3*settleWithin), func(ctx context.Context) string {
 			s, _ := d.status(ctx)
 			if slices.ContainsFunc(s.Proxies, func(running protocol.Proxy) bool {
-				return running.Connected && (running.TokenID == "" || running.TokenID == protocol.TokenID(p.settings.Token)) // 1.0 sends no ID
+				return running.Connected && running.TokenID == protocol.TokenID(p.settings.Token)
 			}) {
 				return ""
 			}

@@ -44,9 +44,6 @@ func (m *member) step(ctx context.Context, q api.RotateRequest) error {
 	}
 	var out bytes.Buffer
 	err = m.ssh.Exec(ctx, remote.Cmd{Args: []string{"holdfast", "cert", StepCommand, "--config", m.path}, Stdin: bytes.NewReader(request), Stdout: &out})
-	if failed, ok := errors.AsType[*remote.Error](err); ok && (strings.Contains(failed.Stderr, "unknown ") || strings.Contains(failed.Stderr, "404")) {
-		return fmt.Errorf("%w: holdfast on %s cannot rotate its certificates: upgrade every member first, as docs/cluster/upgrade.md describes", ErrRefused, m.name())
-	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", m.name(), err)
 	}
