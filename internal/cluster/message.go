@@ -35,10 +35,8 @@ type Heartbeat struct {
 	OnlyAtStart bool `json:"OnlyAtStart,omitempty"`
 	// SelfPromoted is the timeline that pg_promote() began here. Timeline and End then name its fork.
 	SelfPromoted Timeline `json:"SelfPromoted,omitempty"`
-	// KnowsSelfPromotion is always true. Without it, 1.0 elects no self-promoted member.
-	KnowsSelfPromotion bool `json:"KnowsSelfPromotion,omitempty"`
 
-	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // true in every heartbeat; 1.0 reads it
+	ReportsBlocked bool      `json:"ReportsBlocked,omitempty"` // true in every heartbeat; 1.1 reads it
 	Listening      bool      `json:"Listening,omitempty"`      // its Postgres takes connections
 	Blocked        []Blocked `json:"Blocked,omitempty"`
 	// HasSuccessor: it cannot connect to the primary's Postgres, but could elect and follow a standby.
@@ -101,7 +99,7 @@ type Report struct {
 	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
 	Damaged         bool       `json:"Damaged,omitempty"`      // it has a damaged page
 
-	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // false from 1.0
+	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // true in every report; 1.1 reads it
 	ReplayedFor    uint64 `json:"ReplayedFor,omitempty"`    // the last CatchUp.ReplayFor of this election
 	ReplayFailure  string `json:"ReplayFailure,omitempty"`  // why that replay may be incomplete
 }

@@ -338,7 +338,7 @@ func (m *machine) ownHeartbeat() Heartbeat {
 	cannotStart, onlyAtStart := m.cannotStart()
 	return Heartbeat{Epoch: m.heard, Version: m.cluster.Version, Member: m.self(), Leading: m.lead.phase != leadOff,
 		Healthy: m.healthy(), Starting: m.starting(), Disk: m.probeOK && m.pg.Headroom, Timeline: own.Timeline, End: own.LSN,
-		SelfPromoted: m.selfPromotedTimeline(), KnowsSelfPromotion: true, CannotStart: cannotStart, OnlyAtStart: onlyAtStart, Pages: m.ownPages(),
+		SelfPromoted: m.selfPromotedTimeline(), CannotStart: cannotStart, OnlyAtStart: onlyAtStart, Pages: m.ownPages(),
 		Qualified: m.qualified(), Broken: m.pg.Exists && m.pg.Replayable < m.pg.End, Fetching: m.op.kind == opReclone || m.op.kind == opRewind,
 		Voter: m.voter.id, VoterIndex: m.voter.index, RaftVoters: m.voter.inRaft, Received: m.pg.Received, Replayed: m.pg.Replayed, Seen: m.seen,
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),

@@ -34,7 +34,7 @@ func TestReleasedFields(t *testing.T) {
 	s.Add("reply", reflect.TypeFor[api.Reply]())
 	s.Add("local", reflect.TypeFor[api.Local]())
 	s.Add("status", reflect.TypeFor[api.Status]())
-	released.Keeps(t, "fields/node.txt", s.Fields)
+	released.Keeps(t, "fields/node.txt", s.Fields, "heartbeat.KnowsSelfPromotion bool", "bootstrap.format int") // 1.1 reads neither
 	if len(s.Untagged) > 0 {
 		t.Errorf("stored or sent without a JSON tag: %v", s.Untagged)
 	}

@@ -52,7 +52,7 @@ func TestReleasedRequests(t *testing.T) {
 	s.Add("import-request", reflect.TypeFor[pgimport.Request]())
 	s.Add("import-reply", reflect.TypeFor[pgimport.Reply]())
 	s.Add("renewal", reflect.TypeFor[pki.Renewal]())
-	released.Keeps(t, "fields/requests.txt", s.Fields, "roster.system string") // 1.0 reads it only from earlier agents
+	released.Keeps(t, "fields/requests.txt", s.Fields, "roster.system string", "import-reply.revision int", "import-reply.member.revision int") // 1.1 reads none of them
 	released.Keeps(t, "peer-routes.txt", []string{transport.PathFounding, transport.PathRead, transport.PathPropose, transport.PathStatus, transport.PathAttend, transport.PathCommand,
 		transport.PathCredential, transport.PathMembers, transport.PathJoin, api.PathMember, backup.Path, pgimport.Path, api.PathUpgrade, certrenew.Path,
 		transport.PathRepair, transport.PathFullCopy, transport.PathLinkSet, pagecheck.Path, api.PathRollback})

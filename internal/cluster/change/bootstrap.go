@@ -14,10 +14,9 @@ func IsBlank(d cluster.Disk) bool { return !d.HasVoter && d.Promise == 0 && d.In
 // Founder is what an initial member tells a blank one.
 type Founder struct {
 	Node    string `json:"node"`
-	Voter   uint64 `json:"voter"`            // 0: it has no Raft files
-	Last    uint64 `json:"last"`             // the last entry in its Raft log; 1 is the bootstrap itself
-	Version uint64 `json:"version"`          // of the cluster state, as it knows it; 0: never written
-	Format  int    `json:"format,omitempty"` // of the cluster state; 1.0 reads it
+	Voter   uint64 `json:"voter"`   // 0: it has no Raft files
+	Last    uint64 `json:"last"`    // the last entry in its Raft log; 1 is the bootstrap itself
+	Version uint64 `json:"version"` // of the cluster state, as it knows it; 0: never written
 
 	HasData   bool   `json:"has_data,omitempty"`  // a data directory that its agent made
 	Unwritten bool   `json:"unwritten,omitempty"` // a linearizable read found no cluster state

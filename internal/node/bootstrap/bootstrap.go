@@ -138,7 +138,7 @@ func (b *Bootstrapper) Inspect(d *cluster.Disk) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.inspected = &change.Founder{Node: b.proc.Config.Node, Voter: d.Voter, Last: d.VoterIndex, Format: store.Format, HasData: d.Incarnation != 0, Objection: lineage.EarlierDatabase(b.proc.Config, b.proc.CA)}
+	b.inspected = &change.Founder{Node: b.proc.Config.Node, Voter: d.Voter, Last: d.VoterIndex, HasData: d.Incarnation != 0, Objection: lineage.EarlierDatabase(b.proc.Config, b.proc.CA)}
 	return nil
 }
 

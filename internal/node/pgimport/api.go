@@ -81,9 +81,6 @@ type Reply struct {
 	Settled bool              `json:"settled,omitempty"` // no job runs, and no commit of unknown outcome can change the phase
 	Member  check.MemberFacts `json:"member,omitzero"`
 	Key     []byte            `json:"key,omitempty"`
-
-	// Revision is state.Revision, for the commands of 1.0.
-	Revision int `json:"revision,omitempty"`
 }
 
 // Job is the latest verification or switch on this primary, or a check that has no report yet.

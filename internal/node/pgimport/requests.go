@@ -60,7 +60,6 @@ func (r *Runner) route(ctx context.Context, q Request) (reply Reply, err error) 
 	case !v.Open:
 		return reply, errNoPrimary
 	}
-	reply.Revision = state.Revision
 	switch q.Op {
 	case OpCheck, OpStart:
 		reply.Report, err = r.start(ctx, q)

@@ -51,7 +51,7 @@ type Report struct {
 	Pooler       *Pooler `json:"pooler,omitempty"`
 
 	Agents []string `json:"agents,omitempty"` // as its proxy.yaml listed them at its start
-	// These describe the credential for its next connection. 1.0 and a proxy with a member's certificate send none.
+	// These describe the credential for its next connection. A proxy with a member's certificate sends none.
 	TokenID string   `json:"token_id,omitempty"`
 	Trusts  []string `json:"trusts,omitempty"` // the pki.Generation of each CA
 
@@ -77,7 +77,7 @@ type Pooler struct {
 	Version            string `json:"version"`
 	PreparedStatements bool   `json:"prepared_statements"`   // named prepared statements work
 	Isolated           bool   `json:"isolated,omitempty"`    // each client keeps its own session state
-	Disconnects        bool   `json:"disconnects,omitempty"` // always true; 1.0 waits for no disconnect without it
+	Disconnects        bool   `json:"disconnects,omitempty"` // always true; scripts see it in `holdfast status --json`
 
 	ChannelBinding bool `json:"channel_binding,omitempty"` // logins can use SCRAM-SHA-256-PLUS
 }

@@ -245,7 +245,6 @@ type MemberFacts struct {
 	FreeBytes   int64    `json:"free_bytes"`
 	SourceError string   `json:"source_error,omitempty"`
 	Error       string   `json:"error,omitempty"`
-	Revision    int      `json:"revision,omitempty"`
 }
 
 // ProbeMember reports what this member lacks, and whether it reaches the source.
@@ -258,7 +257,7 @@ func ProbeMember(ctx context.Context, h *connect.Member, needs Needs) (m MemberF
 	if err := unix.Statfs(h.DataDir, &fs); err != nil {
 		return MemberFacts{Error: err.Error()}
 	}
-	m.FreeBytes, m.Revision = int64(fs.Bavail)*fs.Bsize, state.Revision
+	m.FreeBytes = int64(fs.Bavail) * fs.Bsize
 	src, err := h.OpenSource(ctx, needs.Source, "holdfast_import_check")
 	if err != nil {
 		return MemberFacts{Error: err.Error()}

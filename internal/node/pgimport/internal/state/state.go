@@ -131,9 +131,6 @@ func (s *State) Finish(phase Phase) {
 	s.Phase, s.Source.Password, s.Source.Files, s.Sealed, s.Baseline = phase, "", nil, nil, nil
 }
 
-// Revision counts the additions to FormatVersion. 1.0 refuses some imports unless every member announces it.
-const Revision = 2
-
 // MarkOpen enters the phase cleanup, and records the pg_cron jobs that the cleanup must point at the target.
 func (s *State) MarkOpen(activeJobs, idleJobs []int64) {
 	s.Phase, s.CronJobs, s.IdleCronJobs, s.Opened = PhaseCleanup, activeJobs, idleJobs, time.Now().UTC().Truncate(time.Second)
