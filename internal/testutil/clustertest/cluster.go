@@ -118,7 +118,12 @@ func New(t testing.TB, o Options) *Cluster {
 	if !o.DefaultMode && !slices.Contains(o.InitFlags, "--from-archive") {
 		args = append(args, "--mode", "preferred")
 	}
-	if r := run(c.Binary, nil, append(args, o.InitFlags...)); r.Code != 0 {
+	args = append(args, o.InitFlags...)
+	r := run(c.Binary, nil, args)
+	if r.Code != 0 && o.Binary != "" && strings.Contains(r.Stderr, "give --archive none") { // releases before 1.1 know no such value
+		r = run(c.Binary, nil, append(args, "--archive", "none"))
+	}
+	if r.Code != 0 {
 		t.Fatalf("cluster init: %s", r)
 	}
 	for _, n := range c.Nodes {
