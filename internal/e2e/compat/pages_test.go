@@ -9,7 +9,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/released"
-	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
@@ -18,9 +17,10 @@ func TestPageCheckWithReleasedAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a", "b", "w,witness"}, Binary: buildReleased(t, released.V1_1), InitFlags: []string{"--profile", "patient"}})
 	primary, standby := c.Primary(), c.Standbys()[0]
-	standby.StopAgent()
-	standby.Binary = testbin.Build(t)
-	standby.Start()
+	follows := countFollows(t, standby)
+	upgradeAgent(t, standby)
+	// Status may be healthy before the new agent serves its pages.
+	c.Await("the new agent to follow", func(api.Status) bool { return countFollows(t, standby) > follows })
 	c.AwaitHealthy()
 	file := primary.Exec(clustertest.AppUser, "CREATE TABLE public.t AS SELECT generate_series(1, 1000)", "SELECT pg_relation_filepath('public.t')")
 
