@@ -49,7 +49,11 @@ func TestReleasedFlags(t *testing.T) {
 		}
 	}
 	walk(newRoot(command.Env{Getenv: func(string) string { return "" }}))
-	released.Keeps(t, "flags.txt", lines)
+	var retired []string // 1.1 has ignored this flag, and its manual does not show it
+	for _, name := range []string{"follow", "promote", "replicate", "restore", "run"} {
+		retired = append(retired, "holdfast sqlite "+name+" --litestream string")
+	}
+	released.Keeps(t, "flags.txt", lines, retired...)
 }
 
 func TestReleasedConfigKeys(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -163,7 +164,7 @@ func Sync(ctx context.Context, path string, timeout time.Duration) (Synced, erro
 	if err != nil {
 		return Synced{}, explainControl(path, err)
 	}
-	if reply.Error == "" && file != "" && !layout.Exists(layout.MemberState(layout.RootOf(managed), file)+layout.StateSuffix) {
+	if reply.Error == "" && file != "" && !fileops.MayExist(layout.MemberState(layout.RootOf(managed), file)+layout.StateSuffix) {
 		return Synced{}, errkind.Invalid("%s is not among the databases that holdfast replicates in %s: check its name against `holdfast sqlite status`", file, layout.RootOf(managed))
 	}
 	reply.Seconds = time.Since(began).Seconds()
@@ -182,7 +183,7 @@ func Reload(ctx context.Context, path string) (Reloaded, error) {
 		if err == nil {
 			break
 		}
-		restarting := isDisconnect(err) || errors.Is(err, statedir.ErrNotRunning) && layout.Exists(managed+layout.StateSuffix)
+		restarting := isDisconnect(err) || errors.Is(err, statedir.ErrNotRunning) && fileops.MayExist(managed+layout.StateSuffix)
 		if !restarting || time.Since(began) > restartPatience || !wait.Sleep(ctx, replica.ClaimPoll) {
 			return Reloaded{}, explainControl(path, err)
 		}
@@ -200,7 +201,7 @@ func findManaged(path string) (managed, file string, err error) {
 		return resolved, "", nil
 	}
 	for dir := filepath.Dir(resolved); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if catalog := layout.CatalogOf(dir); layout.Exists(catalog + layout.StateSuffix) {
+		if catalog := layout.CatalogOf(dir); fileops.MayExist(catalog + layout.StateSuffix) {
 			file, err = filepath.Rel(dir, resolved)
 			return catalog, file, err
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guest"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -101,7 +102,7 @@ func connectExec(ctx context.Context, path string) (net.Conn, error) {
 		return nil, err
 	}
 	conn, status, err := statedir.UpgradeControl(ctx, managed, guest.GateRoute)
-	stopped := errors.Is(err, statedir.ErrNotRunning) && layout.Exists(managed+layout.StateSuffix)
+	stopped := errors.Is(err, statedir.ErrNotRunning) && fileops.MayExist(managed+layout.StateSuffix)
 	switch {
 	case stopped, isDisconnect(err), status == http.StatusConflict:
 		return nil, ErrNotPrimary

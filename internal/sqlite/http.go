@@ -2,7 +2,6 @@ package sqlite
 
 import (
 	"context"
-	"crypto/subtle"
 	"encoding/json"
 	"fmt"
 	"io/fs"
@@ -15,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/infra/bearer"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/link"
@@ -49,9 +49,6 @@ func (n *node) serve(ctx context.Context) (stop func(), err error) {
 }
 
 func (n *node) monitoringRoutes(links http.Handler) http.Handler {
-	authorized := func(r *http.Request) bool {
-		return n.host.Token == "" || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+n.host.Token)) == 1
-	}
 	probe := func(ok func(*health.Health) bool) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			h := n.health()
@@ -59,7 +56,7 @@ func (n *node) monitoringRoutes(links http.Handler) http.Handler {
 			if !ok(&h) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			}
-			if authorized(r) {
+			if bearer.Allows(n.host.Token, r) {
 				_ = json.NewEncoder(w).Encode(h)
 			}
 		}
@@ -73,7 +70,7 @@ func (n *node) monitoringRoutes(links http.Handler) http.Handler {
 	mux.Handle("GET "+link.Route, links)
 	private := func(serve http.HandlerFunc) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
-			if !authorized(r) {
+			if !bearer.Allows(n.host.Token, r) {
 				w.Header().Set("WWW-Authenticate", "Bearer")
 				http.Error(w, "missing or wrong bearer token", http.StatusUnauthorized)
 				return

@@ -17,13 +17,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -141,7 +141,7 @@ func (n *node) prepareRestart(ctx context.Context, cause role.Event, next *Optio
 // eitherLayout calls f again with a directory if the path is free and the bucket turns out to hold one.
 func eitherLayout(o Options, f func(Options) error) error {
 	err := f(o)
-	if errors.Is(err, replica.ErrDirectory) && !layout.Exists(o.Path) {
+	if errors.Is(err, replica.ErrDirectory) && !fileops.MayExist(o.Path) {
 		o.Path += "/"
 		err = f(o)
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // In a world with directories, each host has real SQLite files, and runs the shipped code for the catalog,
@@ -171,7 +172,7 @@ func (w realWriter) transact(start int) {
 		name = b.databases[b.random.IntN(len(b.databases))]
 	})
 	path := filepath.Join(b.root, name)
-	inWALMode := layout.Exists(path + "-wal")
+	inWALMode := fileops.MayExist(path + "-wal")
 	if !inWALMode && !w.pass(path, 0, append([]byte("SQLite format 3\x00"), make([]byte, simPageSize-16)...)) {
 		return
 	}
@@ -203,7 +204,7 @@ func (w realWriter) transact(start int) {
 		b.rows = append(b.rows, &row{file: name, at: time.Now(), run: w.p.Lease, upload: upload})
 		b.lastCommit = walGrowth{b.rows[id], before, layout.FileSize(path + "-wal")}
 	})
-	if err == nil && (!layout.Exists(path+"-wal") || w.pass(path+"-wal", 1, nil)) && w.p.Confirm(b.powered) {
+	if err == nil && (!fileops.MayExist(path+"-wal") || w.pass(path+"-wal", 1, nil)) && w.p.Confirm(b.powered) {
 		b.do(func() {
 			if runs() {
 				b.acknowledge(&b.rows[id].promise)
@@ -260,7 +261,7 @@ func rowsIn(root string, kept bool) map[int]bool {
 func (b *boot) saveDisk() string {
 	synctest.Wait()
 	image := fmt.Sprint(b.root, "+")
-	if err := os.CopyFS(image, os.DirFS(b.root)); err != nil && layout.Exists(b.root) {
+	if err := os.CopyFS(image, os.DirFS(b.root)); err != nil && fileops.MayExist(b.root) {
 		panic(err)
 	}
 	b.do(func() {

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -336,7 +336,7 @@ func TestStandbyThatDisagreesWithTheBucketRestoresASnapshot(t *testing.T) {
 		if h := primary.current().host.CurrentHealth(); h.Epoch != epoch+1 || !h.FailoverReady {
 			t.Fatalf("seed %d: the primary of epoch %d now has %+v", seed, epoch, h)
 		}
-		if receiver := current.current().host.Receiver; receiver.State().Dispute == nil && !layout.Exists(receiver.Dir+"."+shipping.DisputedLabel) {
+		if receiver := current.current().host.Receiver; receiver.State().Dispute == nil && !fileops.MayExist(receiver.Dir+"."+shipping.DisputedLabel) {
 			t.Errorf("seed %d: the standby has not kept its log", seed)
 		}
 		primary.powerOff()
@@ -373,7 +373,7 @@ func TestUnusableLogNeedsAPerson(t *testing.T) {
 			return
 		}
 		reply := current.giveUp()
-		if p := reply.Promotion; reply.Error != "" || p.Lossless || p.Synchronous || !layout.Exists(p.KeptLog) || w.only(t, seed) != current {
+		if p := reply.Promotion; reply.Error != "" || p.Lossless || p.Synchronous || !fileops.MayExist(p.KeptLog) || w.only(t, seed) != current {
 			t.Errorf("seed %d: %+v", seed, reply)
 		}
 	})

@@ -32,6 +32,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/standby"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -258,7 +259,7 @@ func (b *boot) alive() bool {
 }
 
 // signalTime is when a signal that holdfast sends now arrives: a frozen one sends nothing until it wakes. The caller holds world.mu.
-func (b *boot) signalTime() time.Time { return routine.Later(time.Now(), b.frozen) }
+func (b *boot) signalTime() time.Time { return timemath.Later(time.Now(), b.frozen) }
 
 // simGuard is the guard of one application.
 type simGuard struct {

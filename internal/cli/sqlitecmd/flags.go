@@ -43,12 +43,6 @@ type sqliteFlags struct {
 	given        func(flag string) bool
 }
 
-// acceptLitestream keeps the command lines of 1.0 working, which named a separate program.
-func acceptLitestream(cmd *cobra.Command) {
-	cmd.Flags().String("litestream", "", "ignored: Litestream is built in")
-	cmd.Flags().Lookup("litestream").Hidden = true
-}
-
 // registerIdentity adds the flag of every command that reads an encrypted replica.
 func (f *sqliteFlags) registerIdentity(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.identityFile, "age-identity-file", "", "`file` with the private key of an encrypted replica; a new replica is encrypted with it")
@@ -65,7 +59,6 @@ func (f *sqliteFlags) keys() (keys replica.Keys, err error) {
 
 // registerService adds the flags of a command that can run the primary.
 func (f *sqliteFlags) registerService(cmd *cobra.Command) {
-	acceptLitestream(cmd)
 	flags := cmd.Flags()
 	f.given = flags.Changed
 	f.registerIdentity(cmd)

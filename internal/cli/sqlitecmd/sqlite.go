@@ -167,7 +167,7 @@ this command stays in the foreground as the primary, and takes the flags of "rep
 			}
 			foreground := false // a running standby would ignore these flags
 			cmd.Flags().Visit(func(flag *pflag.Flag) {
-				foreground = foreground || !slices.Contains([]string{"planned", "allow-data-loss", "apply-log", "json", "litestream"}, flag.Name)
+				foreground = foreground || !slices.Contains([]string{"planned", "allow-data-loss", "apply-log", "json"}, flag.Name)
 			})
 			if !foreground {
 				if p, err := sqlite.Promote(cmd.Context(), args[0], request); err == nil {
@@ -272,7 +272,6 @@ or be a directory without databases if URL holds a directory. Its other files co
 			})
 		},
 	}
-	acceptLitestream(cmd)
 	f.registerIdentity(cmd)
 	f.access.RegisterAccess(cmd, "")
 	cmd.Flags().Func("to-time", "restore the last state before this `time`: \"2026-03-01 14:30\", \"14:30 UTC\", \"10 minutes ago\"", func(s string) (err error) {

@@ -23,7 +23,7 @@ var fourFiles = []string{"app.db", "cache.db", "queue.db", "cable.db"}
 type fleet struct {
 	*group
 	files     []string           // more than one means a directory
-	withToken bool               // the hosts get --token-file and --peer-address, with which those of 1.0 give promises
+	withToken bool               // the hosts get --token-file and --peer-address
 	diskMB    int                // of a file system for each host; 0 shares the test's
 	command   func(*host) string // replaces the application
 	token     string

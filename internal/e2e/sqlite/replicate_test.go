@@ -41,7 +41,7 @@ func TestBadInput(t *testing.T) {
 	b.run(4, "not a standby", "promote", b.db)
 	b.run(1, "order of the arguments", "follow", b.db, s.url)
 	b.run(1, "create the directory", "restore", s.url, b.db+"x/y")
-	a.once(0, "", "--litestream", a.db+".missing") // as in a unit of 1.0
+	a.once(0, "")
 	a.once(1, "--interval", "--interval", "0")
 	a.once(2, "exit status 7", "--exec", "exit 7")
 	if os.Geteuid() == 0 {

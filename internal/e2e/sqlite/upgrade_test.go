@@ -10,27 +10,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// The hosts of 1.0 give promises, and upgrade one at a time.
-func TestUpgradeToTheGate(t *testing.T) {
-	testenv.SkipUnlessLong(t)
-	t.Parallel()
-	program := released.V1.Build(t, t.TempDir())
-	for name, test := range map[string]func(f *fleet, a, b *host){
-		"standby first":   upgradeStandbyFirst,
-		"primary first":   upgradePrimaryFirst,
-		"crashed primary": releasedPrimaryCrashes,
-	} {
-		for layout, files := range layouts {
-			t.Run(name+"/"+layout, func(t *testing.T) {
-				f := onS3(t, s3test.Start).fleet(files...).loaded("NORMAL")
-				f.program, f.withToken = program, true
-				a, b := f.startReleasedPair()
-				test(f, a, b)
-			})
-		}
-	}
-}
-
 // The hosts of 1.1 stream commits without checksums. They upgrade one at a time, and hand over by a clean stop.
 func TestUpgradeToVerifiedCommits(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -38,6 +17,7 @@ func TestUpgradeToVerifiedCommits(t *testing.T) {
 	program := released.V1_1.Build(t, t.TempDir())
 	for name, test := range map[string]func(f *fleet, a, b *host){
 		"standby first":   upgradeAsSoonAsListed,
+		"patiently":       upgradeStandbyFirst,
 		"primary first":   upgradePrimaryFirst,
 		"crashed primary": releasedPrimaryCrashes,
 	} {

@@ -28,7 +28,7 @@ type wire struct {
 	era   context.Context
 }
 
-// wired puts a proxy in front of the host's link. Releases up to 1.0 ignore it, unless it is given as --peer-address.
+// wired puts a proxy in front of the host's link.
 func (h *host) wired() *host {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // which takes no socket filter

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // peer is another host's record, and how old that is.
@@ -174,7 +174,7 @@ func (s situation) trouble(host replica.Sighting) string {
 func (s situation) replaced(host replica.Sighting) bool {
 	last := host.Time
 	if i := slices.IndexFunc(s.peers, func(p peer) bool { return p.Node == host.Node }); i >= 0 {
-		last = routine.Later(last, s.peers[i].Time)
+		last = timemath.Later(last, s.peers[i].Time)
 	} else if host.Role == replica.RolePrimary { // a primary reports only once
 		return false
 	}

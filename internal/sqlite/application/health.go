@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -70,7 +71,7 @@ func (a *Health) State(now time.Time) State {
 		return s
 	}
 	s.Serving, s.Exits = !s.Starting, a.exits.After(now.Sub(a.started))
-	limit, quiet := silenceLimit, now.Sub(routine.Later(a.resumed, routine.Later(a.started, a.answered)))
+	limit, quiet := silenceLimit, now.Sub(timemath.Later(a.resumed, timemath.Later(a.started, a.answered)))
 	if s.Starting {
 		limit = firstAnswerLimit
 	}
@@ -92,7 +93,7 @@ func (a *Health) record(now time.Time, err error) {
 	if a.paused {
 		return
 	}
-	switch quiet := now.Sub(routine.Later(a.resumed, a.answered)); {
+	switch quiet := now.Sub(timemath.Later(a.resumed, a.answered)); {
 	case err == nil:
 		if a.cause != nil && !a.answered.IsZero() {
 			a.deficit += quiet - answerPoll

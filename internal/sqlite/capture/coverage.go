@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // plainRest is how long after its last commit a closed database with a rollback journal counts as a plain file again.
@@ -62,7 +63,7 @@ func (c *Files) recordUncovered(w gate.Write, database string) shipping.Ticket {
 // isEncryptedCommit reports whether a write is an unreadable first page, of a file that has a rollback journal.
 func isEncryptedCommit(w gate.Write) bool {
 	_, _, isReadable := dbfile.FirstPage(w.Data)
-	return w.Offset == 0 && !isReadable && layout.Exists(w.Path+"-journal")
+	return w.Offset == 0 && !isReadable && fileops.MayExist(w.Path+"-journal")
 }
 
 // commitsInPlace reports whether a write is the first page of a commit with a rollback journal, and not that of a backup or an upload.
@@ -83,13 +84,13 @@ func (c *Files) commitsInPlace(w gate.Write) bool {
 			databases = append(databases, db)
 		}
 	}
-	return layout.Exists(w.Path+"-journal") && !dbfile.BeginsBackup(w.Data, databases)
+	return fileops.MayExist(w.Path+"-journal") && !dbfile.BeginsBackup(w.Data, databases)
 }
 
 // isCured reports whether the file at path is gone, is a member, or is whole as a plain file.
 func (c *Files) isCured(path string, u uncovered) bool {
 	mayBePlain := u.endsClosed && time.Since(u.committed) > plainRest
-	return !layout.Exists(path) || c.Member(u.name) != nil || mayBePlain && !c.Tree.IsBeingWritten(u.name)
+	return !fileops.MayExist(path) || c.Member(u.name) != nil || mayBePlain && !c.Tree.IsBeingWritten(u.name)
 }
 
 // reviewCoverage reports whether every database of the directory is covered.

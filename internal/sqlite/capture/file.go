@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/gate"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // maxWhole is the size of the largest new database that is shipped. A larger one reaches the standby through the bucket.
@@ -140,7 +141,7 @@ func (f *file) poll(s *shipping.Session, review bool) (isSettled bool) {
 		if err := f.sendWhole(s); !errors.Is(err, fs.ErrNotExist) { // otherwise it is just being deleted
 			f.settle(s, err)
 		}
-	case !layout.Exists(f.path):
+	case !fileops.MayExist(f.path):
 		f.forget(s)
 		return true
 	}

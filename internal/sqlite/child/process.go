@@ -6,13 +6,13 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
+	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -63,21 +63,15 @@ func ForApplication(app *guard.Application) *Process {
 func StartHelper(cmd *exec.Cmd, input io.Closer, lock *os.File) (*Process, error) {
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}, time.Second
 	cmd.ExtraFiles = []*os.File{lock}
-	p, started := &Process{exited: make(chan struct{})}, make(chan error)
-	go func() {
-		runtime.LockOSThread() // the parent-death signal follows the end of the thread, and package gate ends threads
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			p.Err = cmd.Wait()
-			close(p.exited)
-		}
-	}()
-	if err := <-started; err != nil {
+	ended, err := childproc.Start(cmd, (*exec.Cmd).Start)
+	if err != nil {
 		return nil, err
 	}
-	p.PID = cmd.Process.Pid
+	p := &Process{PID: cmd.Process.Pid, exited: make(chan struct{})}
+	go func() {
+		p.Err = <-ended
+		close(p.exited)
+	}()
 	if levels, raised := priority.Current(); raised { // a snapshot must not push the application aside
 		priority.Lower(p.PID, levels.Initial)
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 func TestHelperGetsItsGraceAndNoMore(t *testing.T) {
@@ -17,7 +17,7 @@ func TestHelperGetsItsGraceAndNoMore(t *testing.T) {
 		p, err := StartHelper(cmd, input, nil)
 		check(t, err)
 		p.Stop(t.Context(), grace)
-		if ends := grace == time.Minute; !p.Exited() || !p.WasStopped() || (p.Err == nil) != ends || layout.Exists(cmd.Dir+"/done") != ends {
+		if ends := grace == time.Minute; !p.Exited() || !p.WasStopped() || (p.Err == nil) != ends || fileops.MayExist(cmd.Dir+"/done") != ends {
 			t.Errorf("%q: the helper was not stopped in order: %v", atEnd, p.Err)
 		}
 	}

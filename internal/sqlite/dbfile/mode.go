@@ -7,7 +7,6 @@ import (
 )
 
 // A primary keeps its file's mode in the second row of _holdfast, so that the mode reaches every copy together with the data.
-// A column of its own would break the statements of 1.0, which may become the primary again during an upgrade.
 
 // privateMode is the least that holdfast needs, and the mode of a database that has recorded none.
 const privateMode fs.FileMode = 0o600

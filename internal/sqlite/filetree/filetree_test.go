@@ -25,6 +25,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // site is a primary's directory with its catalog and its bucket.
@@ -197,7 +198,7 @@ func TestHostsOwnFilesAreKept(t *testing.T) {
 		s.has(kept[0], name, "standby")
 	}
 	s.has(standby, "only here", "standby")
-	if escaped, _ := os.ReadDir(outside); len(escaped) > 0 || layout.Exists(filepath.Join(kept[0], "equal")) {
+	if escaped, _ := os.ReadDir(outside); len(escaped) > 0 || fileops.MayExist(filepath.Join(kept[0], "equal")) {
 		t.Errorf("outside: %v; or an equal file was kept", escaped)
 	}
 	var reported []string
@@ -301,7 +302,7 @@ func TestPromotionAppliesOnlyWholeFiles(t *testing.T) {
 			}
 			s.has(standby.Root, "rewritten", "old")
 			s.has(standby.Root, "a/b/closed", "whole")
-			if layout.Exists(filepath.Join(standby.Root, "new")) || layout.Exists(filepath.Join(standby.Root, "deleted")) == deletes {
+			if fileops.MayExist(filepath.Join(standby.Root, "new")) || fileops.MayExist(filepath.Join(standby.Root, "deleted")) == deletes {
 				t.Error("an open file has arrived, or the deletion was handled wrongly")
 			}
 		})
@@ -408,7 +409,7 @@ func TestStartRestoresWhatHasVanished(t *testing.T) {
 	s.mirror(standby.Root)
 	s.has(standby.Root, "new", "2")
 	s.has(standby.Root, "cache/one", "1")
-	if layout.Exists(filepath.Join(s.mirror(t.TempDir()).Root, "cache")) {
+	if fileops.MayExist(filepath.Join(s.mirror(t.TempDir()).Root, "cache")) {
 		t.Error("an excluded directory was restored")
 	}
 }

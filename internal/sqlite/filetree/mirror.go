@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Mirror brings a directory to the current versions of a journal. It replaces or deletes only what equals
@@ -444,7 +445,7 @@ func (m *Mirror) clear(local *Version) error {
 	if err := m.root.MkdirAll(path.Dir(kept), 0o700); err != nil {
 		return err
 	}
-	for layout.Exists(filepath.Join(m.Root, kept)) {
+	for fileops.MayExist(filepath.Join(m.Root, kept)) {
 		kept += "~"
 	}
 	if err := m.move(local.Name, kept); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Upstream is what another host last read about the primary. It is safe for concurrent use.
@@ -79,7 +80,7 @@ func (n *Host) AsHeard(beat replica.Heartbeat) replica.Heartbeat {
 		return beat
 	}
 	usual := n.Timing()
-	beat.Time = routine.Later(beat.Time, time.Now().Add(heard-n.Clock()-usual.Heartbeat))
+	beat.Time = timemath.Later(beat.Time, time.Now().Add(heard-n.Clock()-usual.Heartbeat))
 	beat.Steady, beat.Period, beat.Poll = false, usual.Heartbeat.Seconds(), usual.Poll.Seconds()
 	return beat
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // A directory is replicated through its catalog, a small database that says how far each of the
@@ -63,7 +64,7 @@ func Resolve(path string) (string, error) {
 		return "", err
 	}
 	dir, name := path, ""
-	if !Exists(path) {
+	if !fileops.MayExist(path) {
 		dir, name = filepath.Split(path)
 	}
 	if dir, err = filepath.EvalSymlinks(dir); err != nil {
@@ -76,11 +77,6 @@ func Resolve(path string) (string, error) {
 		return "", errkind.Invalid("%s is %w: name a file or a directory", path, dbfile.ErrNotDatabase)
 	}
 	return path, nil
-}
-
-func Exists(path string) bool {
-	_, err := os.Lstat(path)
-	return !errors.Is(err, fs.ErrNotExist)
 }
 
 func FileSize(path string) int64 {
@@ -183,7 +179,7 @@ func DatabasesIn(root string) []string {
 func DatabasesAmong(root string, candidates []string) []string {
 	return slices.DeleteFunc(candidates, func(name string) bool {
 		path := filepath.Join(root, name)
-		return !IsRegular(path) || !IsDatabase(path) || IsPlain(root, name) && !Exists(MemberState(root, name)+StateSuffix)
+		return !IsRegular(path) || !IsDatabase(path) || IsPlain(root, name) && !fileops.MayExist(MemberState(root, name)+StateSuffix)
 	})
 }
 
@@ -211,7 +207,7 @@ func Adopted(root string) (names []string) {
 	records, _ := os.ReadDir(dir) // most directories have none
 	for _, record := range records {
 		name, _ := os.ReadFile(filepath.Join(dir, record.Name()))
-		if dbfile.ValidName(string(name)) && Exists(MemberState(root, string(name))+StateSuffix) {
+		if dbfile.ValidName(string(name)) && fileops.MayExist(MemberState(root, string(name))+StateSuffix) {
 			names = append(names, string(name))
 		}
 	}

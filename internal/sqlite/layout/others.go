@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // These hold, relative to a directory, files that are on their way into place, and those of the host's own that were in the way.
@@ -60,7 +62,7 @@ func PlainMarker(root, name string) string {
 }
 
 // IsPlain reports whether a SQLite file has a PlainMarker.
-func IsPlain(root, name string) bool { return Exists(PlainMarker(root, name)) }
+func IsPlain(root, name string) bool { return fileops.MayExist(PlainMarker(root, name)) }
 
 // Neighbour returns the name of something beside a single database that is neither its own nor holdfast's, or "".
 func Neighbour(path string) string {

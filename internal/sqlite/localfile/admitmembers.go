@@ -10,9 +10,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Leeway says which databases a start may restore in place of refusing them.
@@ -38,15 +38,15 @@ func (d *Directory) AdmitMembers(ctx context.Context, catalog plan.Evidence, may
 
 func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog plan.Evidence, may Leeway) error {
 	switch {
-	case d.Dir.Replayed && layout.Exists(d.Path): // a promotion was interrupted, and only this file has the last commits
+	case d.Dir.Replayed && fileops.MayExist(d.Path): // a promotion was interrupted, and only this file has the last commits
 		return nil
-	case catalog.Force && d.Dir.Updating && layout.Exists(d.Path):
+	case catalog.Force && d.Dir.Updating && fileops.MayExist(d.Path):
 		return errkind.Refuse("%s is a torn standby: run without --force to restore it again", d.Path)
 	case catalog.Force:
 		return d.checkWAL(d.memberEvidence(entry, catalog))
 	case d.Dir.Role == replica.RoleStandby: // a promotion or an earlier restore was interrupted
 		return d.restoreInPlace(ctx, entry)
-	case !layout.Exists(d.Path):
+	case !fileops.MayExist(d.Path):
 		_, err := d.restoreEntry(ctx, entry, time.Time{}, d.install)
 		return err
 	}
@@ -80,7 +80,7 @@ func (d *File) restoreInPlace(ctx context.Context, entry dbfile.Entry) error {
 // RecoverCatalog restores the catalog of a directory that has lost it, so that admit can judge
 // its databases. They may have commits that the bucket lacks. It is not for a start with --force.
 func (o *Owner) RecoverCatalog(ctx context.Context, h replica.History) error {
-	lacksCatalog := o.Directory != nil && !layout.Exists(o.Path) && o.Dir.Role != replica.RoleStandby
+	lacksCatalog := o.Directory != nil && !fileops.MayExist(o.Path) && o.Dir.Role != replica.RoleStandby
 	if !lacksCatalog || h.Current == nil {
 		return nil
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Directory is the databases under root, and their catalog.
@@ -45,7 +46,7 @@ func (d *Directory) Create() (undo func()) {
 
 // IsManaged reports whether a database has been a member here, in either role.
 func (d *Directory) IsManaged(name string) bool {
-	return layout.Exists(layout.MemberState(d.root, name) + layout.StateSuffix)
+	return fileops.MayExist(layout.MemberState(d.root, name) + layout.StateSuffix)
 }
 
 // managed returns the databases that have been members here. d may be nil.
@@ -95,7 +96,7 @@ func (d *Directory) OpenMember(name string, epoch uint64) (m *File, err error) {
 // recordName lets later runs find a database that is not named like one.
 func (d *Directory) recordName(name string) error {
 	record := layout.NameRecord(d.root, name)
-	if layout.NamesDatabase(name) || layout.Exists(record) {
+	if layout.NamesDatabase(name) || fileops.MayExist(record) {
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(record), 0o700); err != nil {
@@ -142,7 +143,7 @@ func entriesNamed(entries []dbfile.Entry, names []string) (named []dbfile.Entry)
 }
 
 func (d *Directory) entries(ctx context.Context) ([]dbfile.Entry, error) {
-	if !layout.Exists(d.catalog.Path) {
+	if !fileops.MayExist(d.catalog.Path) {
 		return nil, nil
 	}
 	db, err := dbfile.Open(ctx, d.catalog.Path)

@@ -16,10 +16,10 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // File is one SQLite file with its state directory and its replica: a single
@@ -132,7 +132,7 @@ func (d *File) install(file string) error {
 	if err := d.giveToHomeOwner(file); err != nil {
 		return fmt.Errorf("set the owner of %s: %w", d.Path, err)
 	}
-	if !layout.Exists(d.Path) {
+	if !fileops.MayExist(d.Path) {
 		if err := d.MoveAside(); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // This file tells a primary's own file from a copy that was put in its place.
@@ -100,7 +101,7 @@ func (d *File) RecordOverwrite() {
 	}
 }
 
-func (d *File) WasOverwritten() bool { return layout.Exists(d.Dir.Path(statedir.OverwrittenFile)) }
+func (d *File) WasOverwritten() bool { return fileops.MayExist(d.Dir.Path(statedir.OverwrittenFile)) }
 
 // AdviseOn gives a refusal of RequireEqual the next step that fits the verdict. It returns other results unchanged.
 func (d *File) AdviseOn(v plan.Verdict, different error) error {

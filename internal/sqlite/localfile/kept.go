@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // keptLocally is the number of dated copies of each database that stay on the disk. Older ones move to the bucket.
@@ -59,7 +60,7 @@ func (d *File) keep(ctx context.Context, modified, stray bool) error {
 func freeDatedName(path string) string {
 	for at := time.Now(); ; at = at.Add(time.Millisecond) {
 		name := path + "." + layout.DatedLabel(at)
-		if !layout.Exists(name) && !layout.Exists(name+"-wal") && !layout.Exists(name+"-journal") {
+		if !fileops.MayExist(name) && !fileops.MayExist(name+"-wal") && !fileops.MayExist(name+"-journal") {
 			return name
 		}
 	}
@@ -105,7 +106,7 @@ func copyFile(from, to string) error {
 // moveDatabase renames whatever exists of a file that is not the host's database, and of its journals.
 func moveDatabase(from, to string) error {
 	for _, suffix := range []string{"-wal", "-shm", "-journal", ""} {
-		if !layout.Exists(from + suffix) {
+		if !fileops.MayExist(from + suffix) {
 			continue
 		}
 		if err := renameNew(from+suffix, to+suffix); err != nil {
@@ -127,7 +128,7 @@ func (d *File) MoveAside() error {
 	for _, suffix := range []string{"-wal", "-journal", ""} {
 		from := d.Path + suffix
 		switch {
-		case !layout.Exists(from), suffix == "" && layout.IsRegular(from): // a program has just created it
+		case !fileops.MayExist(from), suffix == "" && layout.IsRegular(from): // a program has just created it
 		case layout.IsRegular(from) && layout.FileSize(from) == 0:
 			if err := os.Remove(from); err != nil {
 				return err
@@ -234,7 +235,7 @@ func (o *Owner) offload(ctx context.Context, path string) error {
 	}
 	name := o.Dir.Owner.Node + strings.TrimPrefix(path, o.Home)
 	for _, suffix := range []string{"", "-wal", "-journal"} {
-		if layout.Exists(path + suffix) {
+		if fileops.MayExist(path + suffix) {
 			if err := o.upload(ctx, path+suffix, name+suffix); err != nil {
 				return fmt.Errorf("move %s to the bucket: %w", path+suffix, err)
 			}

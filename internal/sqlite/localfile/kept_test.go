@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 func TestEachDatabaseKeepsItsOwnLastCopies(t *testing.T) {
@@ -39,7 +40,7 @@ func TestEachDatabaseKeepsItsOwnLastCopies(t *testing.T) {
 	}
 	check(o.LimitKept(t.Context()))
 	for i, path := range kept {
-		if layout.Exists(path) != (i > 0) {
+		if fileops.MayExist(path) != (i > 0) {
 			t.Errorf("%s exists: %t", filepath.Base(path), i == 0)
 		}
 	}

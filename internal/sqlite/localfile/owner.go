@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // parallelFiles is the number of a directory's databases that change at once.
@@ -55,7 +56,7 @@ func NewOwner(path string, access bucket.Options, r *replica.Replica, log *slog.
 // Present reports whether the host has a database. In a directory without a catalog, the databases
 // count if holdfast has never seen them or force is set, so that they are not replaced unasked.
 func (o *Owner) Present(force bool) bool {
-	if layout.Exists(o.Path) {
+	if fileops.MayExist(o.Path) {
 		return true
 	}
 	return o.Directory != nil && (o.Dir.Role == "" || force) && len(o.Directory.databases()) > 0
@@ -67,7 +68,7 @@ func (o *Owner) InspectAll(ctx context.Context, e *plan.Evidence) (err error) {
 		return o.inspect(ctx, e)
 	}
 	e.Empty = true
-	if layout.Exists(o.Path) {
+	if fileops.MayExist(o.Path) {
 		err = o.inspect(ctx, e)
 	}
 	e.Empty = e.Empty && len(o.Directory.databases()) == 0

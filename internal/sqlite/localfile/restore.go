@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // RestoredFile is one database of a directory.
@@ -25,7 +26,7 @@ type RestoredFile struct {
 
 // RequireVacant refuses a path that has a database.
 func (o *Owner) RequireVacant() error {
-	if o.Directory == nil && layout.Exists(o.Path) {
+	if o.Directory == nil && fileops.MayExist(o.Path) {
 		return neverOverwrites(o.Path)
 	}
 	if o.Directory == nil {
@@ -67,7 +68,7 @@ func (d *Directory) restoreMembers(ctx context.Context, catalog string, at time.
 		return nil, others, err
 	}
 	for _, e := range entries {
-		if path := d.MemberFile(e.Name).Path; layout.Exists(path) {
+		if path := d.MemberFile(e.Name).Path; fileops.MayExist(path) {
 			return nil, others, neverOverwrites(path)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // sealPatience is how long the steps Seal and Unseal wait for a transaction.
@@ -60,7 +61,7 @@ func (c *change) run(ctx context.Context) error {
 func (c *change) observe() (f plan.File, err error) {
 	f = plan.File{Role: c.Role(), SealAtStart: c.owner.Dir.SealAtStart, Commits: c.commits, Kept: c.kept, Checkpointed: c.checkpointed}
 	if !layout.IsRegular(c.Path) {
-		f.Debris = slices.ContainsFunc([]string{"", "-wal", "-shm", "-journal"}, func(suffix string) bool { return layout.Exists(c.Path + suffix) })
+		f.Debris = slices.ContainsFunc([]string{"", "-wal", "-shm", "-journal"}, func(suffix string) bool { return fileops.MayExist(c.Path + suffix) })
 		return f, nil
 	}
 	if f.Content, err = dbfile.ReadContent(c.Path); err != nil {
@@ -70,7 +71,7 @@ func (c *change) observe() (f plan.File, err error) {
 	isNew := c.isInCatalog() && c.Dir.LastEpoch() == 0
 	isCopy := header.Copied && layout.FileSize(c.Path+"-wal") == 0 // until its first checkpoint, a primary's own file has that header too
 	f.Backup = !isNew && (header.Rollback || isCopy)
-	f.Vouched = c.Dir.Updating || layout.Exists(c.Dir.Path(statedir.EndFile))
+	f.Vouched = c.Dir.Updating || fileops.MayExist(c.Dir.Path(statedir.EndFile))
 	return f, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Unsealed describes one database after Unseal.
@@ -31,7 +32,7 @@ func Unseal(path string) (files []Unsealed, err error) {
 			paths = append(paths, filepath.Join(root, name))
 		}
 	}
-	if len(paths) == 0 || !layout.Exists(paths[0]) {
+	if len(paths) == 0 || !fileops.MayExist(paths[0]) {
 		return nil, errkind.Invalid("there is no database at %s: check the path", path)
 	}
 	for _, path := range paths {
@@ -63,7 +64,7 @@ func requireStopped(path string) error {
 	for root := path; root != "/"; {
 		root = filepath.Dir(root)
 		name, _ := filepath.Rel(root, path)
-		if layout.Exists(layout.CatalogOf(root)+layout.StateSuffix) && layout.Exists(layout.MemberState(root, name)+layout.StateSuffix) {
+		if fileops.MayExist(layout.CatalogOf(root)+layout.StateSuffix) && fileops.MayExist(layout.MemberState(root, name)+layout.StateSuffix) {
 			owners = append(owners, layout.CatalogOf(root))
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -154,7 +155,7 @@ func (m *monitor) checkedClaims(ctx context.Context, next *replica.Epoch, began 
 	m.update(func() {
 		m.claimErr = err
 		if err == nil {
-			m.contact.confirmed = routine.Later(m.contact.confirmed, began)
+			m.contact.confirmed = timemath.Later(m.contact.confirmed, began)
 		}
 	})
 	if next != nil {
@@ -229,7 +230,7 @@ func (m *monitor) renew(ctx context.Context, steady bool) (err error) {
 			m.contact.announced, m.contact.stored = time.Now(), time.Now()
 		}
 		if err == nil && !steady {
-			m.contact.renewed = routine.Later(m.contact.renewed, began)
+			m.contact.renewed = timemath.Later(m.contact.renewed, began)
 		}
 	})
 	if hasListed && !overtaken {

@@ -19,8 +19,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
 	"github.com/holdfast-db/holdfast/internal/sqlite/role"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -77,8 +78,8 @@ func (w *localWriter) concerns(move gate.Move) (removes bool, replaced map[strin
 	for _, db := range w.Connections() {
 		path := db.Path()
 		removes = removes || covers(move.From, path) || covers(move.From, path+"-wal")
-		isWritten := move.From == "" && move.To == path && (move.Empties || !layout.Exists(path))
-		if isWritten || move.From != "" && covers(move.To, path) && layout.Exists(sourceOf(move, path)) {
+		isWritten := move.From == "" && move.To == path && (move.Empties || !fileops.MayExist(path))
+		if isWritten || move.From != "" && covers(move.To, path) && fileops.MayExist(sourceOf(move, path)) {
 			replaced[path] = db
 		}
 	}
@@ -184,7 +185,7 @@ func (p *Primary) awaitRestore(ctx context.Context) {
 		}
 		var placed []string
 		p.moves.update(func() {
-			done, placed = time.Since(routine.Later(p.moves.last, changed)) > restoreRest, slices.Collect(maps.Keys(p.moves.placed))
+			done, placed = time.Since(timemath.Later(p.moves.last, changed)) > restoreRest, slices.Collect(maps.Keys(p.moves.placed))
 		})
 		done = done && !slices.ContainsFunc(placed, p.isBeingCopied)
 		return done || p.app.process == nil || p.app.process.Exited() || p.monitor.Load().isClaimed() || p.Lease.Err() != nil
@@ -196,7 +197,7 @@ func (p *Primary) replacements() (paths []string) {
 	var placed map[string]bool
 	p.moves.update(func() { placed, p.moves.placed = p.moves.placed, nil })
 	for path, db := range p.local.byPath() {
-		if _, err := db.WAL(); !errors.Is(err, dbfile.ErrReplaced) || !layout.Exists(path) {
+		if _, err := db.WAL(); !errors.Is(err, dbfile.ErrReplaced) || !fileops.MayExist(path) {
 			continue
 		}
 		if !placed[path] || !p.isSQLiteFile(path) {

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replicator"
 	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -92,7 +93,7 @@ func (p *Primary) prepareStop(app *child.Process) {
 	defer giveUp()
 	go func() {
 		_ = wait.Until(upload, poll, func() bool {
-			return time.Since(routine.Later(began, p.writer.Status().Moved)) > patience
+			return time.Since(timemath.Later(began, p.writer.Status().Moved)) > patience
 		})
 		giveUp()
 	}()

@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -57,7 +57,7 @@ func (m *monitor) watchSteadiness(ctx context.Context) {
 		case !calm || news:
 			due = now.Add(steadyAfter)
 		case !m.primary.sender.HasFitStandby():
-			due = routine.Later(due, now.Add(steadyAgain))
+			due = timemath.Later(due, now.Add(steadyAgain))
 		}
 		switch {
 		case now.Before(due) && steady:

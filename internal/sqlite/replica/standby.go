@@ -28,7 +28,7 @@ type Link struct {
 	Addresses []string `json:"addresses"`
 	Key       string   `json:"key"` // the SHA-256 of the primary's public key
 
-	// Lease takes the place of FenceAfter. A standby of 1.0 therefore sees no lease, and does not take over.
+	// Lease is the time for which a renewal in the bucket lets the application run.
 	Lease float64 `json:"lease_seconds,omitempty"`
 	// Renewal is the time for which an answer of the named standby lets the application run.
 	Renewal float64 `json:"renewal_seconds,omitempty"`

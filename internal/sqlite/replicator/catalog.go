@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -87,7 +88,7 @@ func (c *catalog) isUploaded(entries []dbfile.Entry, uploaded time.Time) bool {
 // confirm records that the catalog's commits before a time are in the bucket. A coarse clock may give a later one the same time.
 func (c *catalog) confirm(uploaded time.Time) {
 	for ; len(c.cuts) > 0 && c.cuts[0].saved.Before(uploaded); c.cuts = c.cuts[1:] {
-		c.through = routine.Later(c.through, c.cuts[0].through)
+		c.through = timemath.Later(c.through, c.cuts[0].through)
 	}
 }
 
@@ -179,7 +180,7 @@ func (m *member) survey(saved dbfile.Entry, epoch uint64) (e dbfile.Entry, isIdl
 	if txid > 0 && (e.Stream != s.id.Number || txid > e.TXID) {
 		e = dbfile.Entry{Name: r.name, Epoch: epoch, Stream: s.id.Number, TXID: txid, WAL: s.tracker.uploaded, Revision: r.db.Revision(), Checkpoint: s.local.checkpointed}
 	}
-	m.through = routine.Later(m.through, s.through())
+	m.through = timemath.Later(m.through, s.through())
 	return e, len(s.tracker.pending) == 0 && txid > 0
 }
 
@@ -271,7 +272,7 @@ func (d *directory) amend(status *Status, now time.Time) {
 	var cause, unreplicated error
 	status.Lag = 0
 	c.update(func() {
-		status.Through, status.Moved = c.through, routine.Later(status.Moved, c.tree.Moved)
+		status.Through, status.Moved = c.through, timemath.Later(status.Moved, c.tree.Moved)
 		status.Ready = status.Ready && !c.through.IsZero()
 		cause, unreplicated = cmp.Or(c.saveErr, filesObstacle(c.tree)), c.tree.Unreplicated
 		if c.tree.Backlog > 0 && now.Sub(c.began) > maxLag {
@@ -314,7 +315,7 @@ func (d *directory) amendByMembers(status *Status, now time.Time) (lagging error
 	for _, m := range d.members {
 		own := m.replicator.stream.Load().status(now)
 		status.Ready = status.Ready && (own.Ready || m.isNew)
-		status.Moved = routine.Later(status.Moved, own.Moved)
+		status.Moved = timemath.Later(status.Moved, own.Moved)
 		hasLargeChange = hasLargeChange || own.largeChange
 		for _, a := range own.Alarms {
 			cause := fmt.Errorf("%s: %s", m.replicator.name, a.Message)

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // CheckPeriod is the time between two calls of Check.
@@ -65,7 +66,7 @@ func (s *Set) check() error {
 			lost = root.local.walErr
 		}
 	})
-	lacksCatalog := s.directory != nil && (lost != nil || !layout.Exists(path))
+	lacksCatalog := s.directory != nil && (lost != nil || !fileops.MayExist(path))
 	if lacksCatalog && s.directory.inPlace() == nil { // the bucket has it, and the databases are intact
 		lost = fmt.Errorf("%s %w", path, statedir.ErrLost)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // classifier tells a directory's databases from its plain files, for one run of a primary. A SQLite file is plain
@@ -158,7 +159,7 @@ func (c *classifier) isWritten(name string) (written bool) {
 func (c *classifier) plainNames() []string {
 	c.reading.Lock()
 	defer c.reading.Unlock()
-	maps.DeleteFunc(c.plain, func(name string, _ plainFile) bool { return !layout.Exists(filepath.Join(c.root, name)) })
+	maps.DeleteFunc(c.plain, func(name string, _ plainFile) bool { return !fileops.MayExist(filepath.Join(c.root, name)) })
 	return slices.Collect(maps.Keys(c.plain))
 }
 
@@ -195,7 +196,7 @@ func (c *classifier) isDatabase(name string, info fs.FileInfo) bool {
 	case !layout.MayBeMember(name), !layout.NamesDatabase(name) && !c.isWritten(name):
 		return false
 	case info.Size() == 0:
-		return layout.DatabaseName.MatchString(name) && !strings.Contains(name, "/") || layout.Exists(path+"-journal")
+		return layout.DatabaseName.MatchString(name) && !strings.Contains(name, "/") || fileops.MayExist(path+"-journal")
 	}
 	counters, isSQLite := dbfile.ReadCounters(path)
 	return isSQLite && !c.isPlainWith(name, info, counters)
@@ -217,7 +218,7 @@ func (c *classifier) isPlainWith(name string, info fs.FileInfo, counters dbfile.
 	if !known || !info.ModTime().Equal(last.info.ModTime()) || info.Size() != last.info.Size() {
 		marker, err := dbfile.CheckpointedMarker(path)
 		source, isOurs := strings.CutPrefix(marker.Database, c.database+"/")
-		wasRenamed := !wasPlain && !layout.Exists(filepath.Join(c.root, source))
+		wasRenamed := !wasPlain && !fileops.MayExist(filepath.Join(c.root, source))
 		file.isBackup = isOurs && !wasRenamed || err != nil && known && last.isBackup
 	}
 	var hadJournal bool
@@ -240,7 +241,7 @@ func (c *classifier) isPlainWith(name string, info fs.FileInfo, counters dbfile.
 
 // isBackup reports whether a plain file is a copy of a database, or one of PocketBase's archives. No row refers to those.
 func (c *classifier) isBackup(name string) bool {
-	if strings.HasPrefix(name, "backups/") && layout.Exists(filepath.Join(c.root, layout.PocketBaseScratch)) {
+	if strings.HasPrefix(name, "backups/") && fileops.MayExist(filepath.Join(c.root, layout.PocketBaseScratch)) {
 		return true
 	}
 	c.reading.Lock()

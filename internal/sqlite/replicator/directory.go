@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -359,7 +360,7 @@ func (d *directory) flushFiles(ctx context.Context, patience time.Duration) erro
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer routine.Background(ctx, func(ctx context.Context) {
-		_ = wait.Until(ctx, samplePeriod, func() bool { return time.Since(routine.Later(began, d.tree.Status().Moved)) > patience }) // either way, the wait is over
+		_ = wait.Until(ctx, samplePeriod, func() bool { return time.Since(timemath.Later(began, d.tree.Status().Moved)) > patience }) // either way, the wait is over
 		cancel()
 	})()
 	if err := d.tree.Flush(ctx, true); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -177,7 +178,7 @@ func (s *Set) awaitUploads(ctx context.Context, patience time.Duration, changeEp
 		s.hurry()
 		root, status := s.root.stream.Load(), s.Status()
 		done, damage := status.Through.After(began), root.damaged()
-		if !done && time.Since(routine.Later(began, status.Moved)) > patience {
+		if !done && time.Since(timemath.Later(began, status.Moved)) > patience {
 			break
 		}
 		if done && damage == nil {
@@ -248,7 +249,7 @@ func (d *directory) salvage(ctx context.Context, patience time.Duration) error {
 		if d.hasUploaded(intact, began) {
 			return nil
 		}
-		if time.Since(routine.Later(began, d.set.Status().Moved)) > patience {
+		if time.Since(timemath.Later(began, d.set.Status().Moved)) > patience {
 			break
 		}
 	}

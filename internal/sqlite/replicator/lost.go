@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // checkMembers tells a database that the application has deleted from one that was lost. It reports whether all are in place.
@@ -57,7 +58,7 @@ func (d *directory) findMisplaced(members []*member, all bool) (missing, replace
 			continue
 		}
 		m.lost = cmp.Or(m.lost, time.Now())
-		if layout.Exists(r.file.Path) {
+		if fileops.MayExist(r.file.Path) {
 			replaced = append(replaced, m)
 		} else {
 			missing = append(missing, m)
@@ -97,7 +98,7 @@ func (d *directory) checkReplacement(m *member, members []*member, final bool) e
 		return lost
 	}
 	marker, err := dbfile.CheckpointedMarker(path)
-	isUnfinished := err != nil || info.Size() == 0 || layout.Exists(path+"-journal")
+	isUnfinished := err != nil || info.Size() == 0 || fileops.MayExist(path+"-journal")
 	isCopy := slices.ContainsFunc(members, func(other *member) bool {
 		if other == m || marker.Database != other.replicator.stream.Load().id.Database {
 			return false
@@ -132,7 +133,7 @@ func (d *directory) reopenedAs(m *member) string {
 	names, _ := layout.SearchTree(root)
 	for _, name := range names {
 		path := filepath.Join(root, name)
-		if info, err := os.Lstat(path); err == nil && name != m.replicator.name && m.replicator.db.Is(info) && layout.Exists(path+"-wal") {
+		if info, err := os.Lstat(path); err == nil && name != m.replicator.name && m.replicator.db.Is(info) && fileops.MayExist(path+"-wal") {
 			return name
 		}
 	}

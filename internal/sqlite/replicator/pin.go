@@ -8,9 +8,9 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // ErrUnmarked means that another program's transaction kept a stop from marking the file. It says nothing about uploads.
@@ -48,7 +48,7 @@ func (p *pin) hold(id *replica.Epoch, txid uint64, meanwhile func()) bool {
 	}
 	meanwhile()
 	pinned = pinned && continuous()
-	hasBacklog := layout.Exists(p.file.Dir.StagedFile(id.Number, txid+1))
+	hasBacklog := fileops.MayExist(p.file.Dir.StagedFile(id.Number, txid+1))
 	switch {
 	case pinned && last == txid:
 		p.at, p.uploaded = last, end

@@ -15,6 +15,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -240,11 +242,11 @@ func (d *directory) examine(name string, members []*member) (info os.FileInfo, i
 	case isDatabase && layout.IsRegular(path) && !d.classifier.isDatabase(name, info):
 	case isDatabase, errors.Is(err, fs.ErrPermission) && layout.DatabaseName.MatchString(name):
 		return info, true, err
-	case err == nil && info.Size() > 0 && layout.NamesDatabase(name) && layout.Exists(path+"-wal"):
+	case err == nil && info.Size() > 0 && layout.NamesDatabase(name) && fileops.MayExist(path+"-wal"):
 		return info, true, fmt.Errorf("it has a WAL, but is %w or is encrypted", dbfile.ErrNotDatabase)
 	}
 	isGrowing := info.Size() == 0 && layout.DatabaseName.MatchString(name) || !isDatabase && WrittenLately(path)
-	if layout.MayBeMember(name) && (isGrowing || layout.Exists(path+"-wal") || layout.Exists(path+"-journal")) {
+	if layout.MayBeMember(name) && (isGrowing || fileops.MayExist(path+"-wal") || fileops.MayExist(path+"-journal")) {
 		d.search.unsure = append(d.search.unsure, name)
 	}
 	return info, false, nil
@@ -293,7 +295,7 @@ func (d *directory) awaitSearch(ctx context.Context) error {
 		return nil
 	}
 	began := time.Now()
-	d.update(func() { d.wanted = routine.Later(d.wanted, began) })
+	d.update(func() { d.wanted = timemath.Later(d.wanted, began) })
 	d.scanNow.Send()
 	if err := d.tree.Flush(ctx, false); err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 )
 
 // Count is how much of a stream is in the bucket.
@@ -163,7 +164,7 @@ func (s *stream) recordProgress(now time.Time) {
 // through returns the time before which every commit is in the bucket. The caller holds s.mu.
 func (s *stream) through() time.Time {
 	if s.local.asleep && len(s.tracker.pending) == 0 {
-		return routine.Later(s.tracker.through, s.replicator.set.watcher.caughtUp())
+		return timemath.Later(s.tracker.through, s.replicator.set.watcher.caughtUp())
 	}
 	return s.tracker.through
 }

@@ -5,9 +5,10 @@ import (
 	"context"
 	"math"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // Every calls f once per period until ctx ends, starting after the first period.
@@ -37,17 +38,9 @@ type Signal chan struct{}
 
 func NewSignal() Signal { return make(Signal, 1) }
 
-func (s Signal) Send() { Offer(s, struct{}{}) }
+func (s Signal) Send() { wait.Signal(s) }
 
-// Await returns after a signal or after d, and reports whether ctx is still running.
-func (s Signal) Await(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-s:
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
+func (s Signal) Await(ctx context.Context, d time.Duration) bool { return wait.ForSignal(ctx, d, s) }
 
 // Offer sends value unless the channel is full.
 func Offer[T any](c chan T, value T) {
@@ -68,11 +61,6 @@ func StopServer(ctx context.Context, server *http.Server) {
 	defer cancel()
 	_ = server.Shutdown(ctx)
 	_ = server.Close()
-}
-
-// Later returns the later of two times.
-func Later(a, b time.Time) time.Time {
-	return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare)
 }
 
 // Shared lets concurrent callers share a request. The zero Shared is ready for use.

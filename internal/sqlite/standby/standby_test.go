@@ -37,9 +37,9 @@ func TestStandbyIsHealthyOnceOthersCountOnIt(t *testing.T) {
 		healthy  bool
 	}{
 		"before its first report":     {false, host.PrimaryView{}, false},
-		"beside a primary of 1.0":     {true, host.PrimaryView{}, true},
+		"before it has read a link":   {true, host.PrimaryView{}, true},
 		"before the primary names it": {true, host.PrimaryView{Link: &replica.Link{}}, false},
-		"beside the long lease":       {true, host.PrimaryView{Alone: true}, false},
+		"beside a lone host":          {true, host.PrimaryView{Alone: true}, false},
 	} {
 		s := currentStandby()
 		if c.reported {

@@ -3,7 +3,7 @@ package statedir
 import (
 	"os"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // guestsFile exists while an application may run whose guard does not hold the lock. It need not outlast a reboot.
@@ -16,4 +16,4 @@ func (d *Dir) MarkGuests() error { return os.WriteFile(d.Path(guestsFile), nil, 
 func (d *Dir) UnmarkGuests() { _ = os.Remove(d.Path(guestsFile)) } // otherwise the next process waits a moment
 
 // MayHaveGuests reports whether the last process has ended between those two.
-func (d *Dir) MayHaveGuests() bool { return layout.Exists(d.Path(guestsFile)) }
+func (d *Dir) MayHaveGuests() bool { return fileops.MayExist(d.Path(guestsFile)) }

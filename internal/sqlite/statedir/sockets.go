@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sys/filelock"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -157,7 +158,7 @@ func ManagedBy(pid int) (string, error) {
 	}
 	for _, path := range open {
 		db, isState := strings.CutSuffix(path, layout.StateSuffix)
-		if isState && layout.Exists(filepath.Join(path, doorbellFile)) { // the databases of a directory have none
+		if isState && fileops.MayExist(filepath.Join(path, doorbellFile)) { // the databases of a directory have none
 			return cmp.Or(layout.RootOf(db), db), nil
 		}
 	}
@@ -197,7 +198,7 @@ func postJSON[Request, Reply any](ctx context.Context, socket, route string, req
 }
 
 // HasDoorbell reports whether commands can still reach this process.
-func (d *Dir) HasDoorbell() bool { return layout.Exists(d.Path(doorbellFile)) }
+func (d *Dir) HasDoorbell() bool { return fileops.MayExist(d.Path(doorbellFile)) }
 
 // ErrUnknownRoute means that the process does not know a command.
 var ErrUnknownRoute = errors.New("unknown command")

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/filelock"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 const (
@@ -205,7 +206,7 @@ func RemoveState(db string) error { return os.Remove(filepath.Join(db+layout.Sta
 
 // IsStopping reports whether the process that manages db is about to end.
 func IsStopping(db string) bool {
-	return layout.Exists(filepath.Join(db+layout.StateSuffix, stoppingFile))
+	return fileops.MayExist(filepath.Join(db+layout.StateSuffix, stoppingFile))
 }
 
 func (d *Dir) identify() {
