@@ -35,10 +35,10 @@ func (f *fleet) dieInSilence(a *host) {
 	a.kill()
 }
 
-// awaitShortLease waits until the primary has given up the long lease that it had without standbys. A reboot waits the lease out.
-func (f *fleet) awaitShortLease() {
+// awaitLease waits until the primary is no longer a lone host.
+func (f *fleet) awaitLease() {
 	f.Helper()
-	f.await("the short lease", func() bool { return !f.heartbeat().Alone() })
+	f.await("the lease", func() bool { return !f.heartbeat().Alone() })
 }
 
 func (h *host) refuseUploads() {
@@ -107,7 +107,7 @@ func TestNewDatabaseWithARollbackJournal(t *testing.T) {
 		f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")
 		hosts := f.start(2)
 		a, b := hosts[0], hosts[1]
-		f.awaitShortLease()
+		f.awaitLease()
 		a.refuseUploads()
 		f.perform(a.beside("new.db"), create)
 		powerOn := f.powerCut(a)
@@ -290,7 +290,7 @@ func (h *host) loseWALTail() {
 // cutAllPower leaves the last acknowledged commits only in the standby's log.
 func (f *fleet) cutAllPower(a, b *host) {
 	f.Helper()
-	f.awaitShortLease()
+	f.awaitLease()
 	a.refuseUploads()
 	f.commitsMore(30)
 	rejoinA, rejoinB := a.isolate(), b.isolate()

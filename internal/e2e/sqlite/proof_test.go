@@ -165,7 +165,7 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	for kind, c := range map[string]struct{ name, mode string }{
-		"percent": {"100%.db", "WAL"}, "rollback journal": {"a#b.db", "DELETE"}, "hidden": {".data/app.db", "WAL"}, "no extension": {"tenants/one", "WAL"},
+		"temporary": {"work.tmp", "WAL"}, "temporary with a journal": {"a#b.tmp", "DELETE"},
 		"hidden with a journal": {".state.db", "DELETE"}, "named like a backup": {"ledger.old", "DELETE"}, "no extension and a journal": {"tenants/two", "DELETE"},
 	} {
 		t.Run(kind, func(t *testing.T) {
@@ -174,8 +174,7 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 			a := f.start(2)[0]
 			uncovered := a.beside(name)
 			f.check(os.MkdirAll(filepath.Dir(uncovered.db), 0o700))
-			escaped := &host{db: strings.NewReplacer("%", "%25", "#", "%23").Replace(uncovered.db)}
-			f.perform(escaped, "PRAGMA journal_mode="+mode+"; "+schema+"INSERT INTO t (value) VALUES ('first')")
+			f.perform(a.inURI(name), "PRAGMA journal_mode="+mode+"; "+schema+"INSERT INTO t (value) VALUES ('first')")
 			if _, health := a.get("/health"); strings.Contains(health, `"synchronous":true`) {
 				t.Errorf("the commit has returned beside a synchronous standby: %s", health)
 			}

@@ -29,7 +29,7 @@ func TestRecordCommitLog(t *testing.T) {
 			f.flags = nil // the standby polls as usual
 			f.launch(standby)
 			f.ready()
-			f.await("the short lease", func() bool {
+			f.await("the lease", func() bool {
 				beat, err := os.ReadFile(filepath.Join(f.dir, "holdfast/heartbeats/0000000001.json"))
 				return err == nil && !bytes.Contains(beat, []byte("usual_lease_seconds"))
 			})

@@ -125,6 +125,15 @@ func (d *DB) Writer() Transaction {
 	return t
 }
 
+// IsBusy reports whether this connection may be in a write transaction, which Writer does not show.
+func (d *DB) IsBusy() bool {
+	if !d.mu.TryLock() {
+		return true
+	}
+	d.mu.Unlock()
+	return false
+}
+
 // WriterAndEnd is Transaction.PID and then WAL, without a look at the paths. Either is zero if it is unknown.
 func (d *DB) WriterAndEnd() (pid int, end WALPosition) {
 	d.indexMu.Lock()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -67,7 +68,11 @@ func (o *Observer) Due(h replica.History) bool {
 // It does not look while steady reports that the link shows the same.
 func (o *Observer) Run(ctx context.Context, steady func() bool, advise func(Advice)) {
 	var writer *replica.Epoch
-	for wait.Until(ctx, PingPeriod, func() bool { return !steady() }) == nil {
+	for ctx.Err() == nil {
+		if steady() {
+			pulse.Sleep(ctx, PingPeriod)
+			continue
+		}
 		began := o.clock()
 		writer = o.look(ctx, writer)
 		w := o.snapshot()

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -93,10 +94,14 @@ func parentOf(name string) string {
 
 // watch follows the events until ctx ends.
 func (t *Tracker) watch(ctx context.Context) {
-	const stopPoll = 100 // milliseconds
+	const limit = 5000                           // milliseconds
+	stop, _ := unix.Eventfd(0, unix.EFD_CLOEXEC) // without it, the wait ends at its limit
+	stopped := os.NewFile(uintptr(stop), "eventfd")
+	defer stopped.Close()
+	defer context.AfterFunc(ctx, func() { _, _ = stopped.Write(binary.NativeEndian.AppendUint64(nil, 1)) })()
 	for wait.Sleep(ctx, max(eventPause, t.Poll)) {
 		if t.Poll == 0 {
-			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(t.inotify), Events: unix.POLLIN}}, stopPoll) // after an interruption there is nothing to read
+			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(t.inotify), Events: unix.POLLIN}, {Fd: int32(stop), Events: unix.POLLIN}}, limit) // after an interruption there is nothing to read
 		}
 		t.update(t.catchUp)
 	}
@@ -125,7 +130,7 @@ func (t *Tracker) rescan(ctx context.Context) {
 
 // keepScanning takes a small share of the time, and a larger one while it stands in for a watch.
 func (t *Tracker) keepScanning(ctx context.Context, took time.Duration) {
-	for last := time.Now(); wait.Sleep(ctx, time.Second); {
+	for last := time.Now(); pulse.Sleep(ctx, time.Second); {
 		pause := max(rescanPeriod, 500*took)
 		if t.Gap() != nil {
 			pause = 10 * took

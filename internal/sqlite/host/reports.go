@@ -7,11 +7,11 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/plan"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 // ReportPoll is the time between two looks at a host's own health.
-const ReportPoll = 250 * time.Millisecond
+const ReportPoll = 300 * time.Millisecond
 
 // Identity is the part of this host's report that never changes.
 func (n *Host) Identity() replica.Report {
@@ -37,7 +37,7 @@ func (n *Host) SendReports(ctx context.Context) {
 			n.MarkReported(r.Role)
 		}
 	}
-	for wait.Sleep(ctx, ReportPoll) && n.Replica.AwaitReport(ctx, n.Dir.Owner.Node) == nil {
+	for pulse.Sleep(ctx, ReportPoll) && n.Replica.AwaitReport(ctx, n.Dir.Owner.Node) == nil {
 		h, r := n.CurrentHealth(), n.Identity()
 		r.Role, r.Position, r.Lag = h.Role, replica.Position{Epoch: h.Epoch, TXID: h.TXID}, h.Lag
 		if h.Role != replica.RolePrimary {

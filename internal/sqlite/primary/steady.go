@@ -7,6 +7,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/timemath"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -47,7 +48,7 @@ func (m *monitor) steadyReport() replica.Heartbeat {
 func (m *monitor) watchSteadiness(ctx context.Context) {
 	defer m.primary.sender.SetSteady(replica.Position{})
 	due, looked, news := time.Now().Add(steadyAfter), time.Time{}, true
-	for wait.Sleep(ctx, failover.PingPeriod) {
+	for pulse.Sleep(ctx, failover.PingPeriod) {
 		now, steady := time.Now(), m.isSteady()
 		uploaded, calm := m.isCalm(now, steady)
 		if calm && now.Sub(looked) >= newsPeriod {

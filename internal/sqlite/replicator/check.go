@@ -20,7 +20,7 @@ import (
 )
 
 // CheckPeriod is the time between two calls of Check.
-const CheckPeriod = 250 * time.Millisecond
+const CheckPeriod = 300 * time.Millisecond
 
 // localChecks is the one audit of the disk. It looks at each sleeping database in turn, and so finds
 // what causes no event: a transaction that writes nothing, a lost permission, or a directory that was moved.

@@ -74,8 +74,8 @@ func (s *stream) sample() (isCalm bool) {
 	var writerIsQuiet bool
 	s.update(func() { local.reading, writerIsQuiet = began, local.usage.writerIsQuiet() })
 	writer := r.db.Writer() // first: the commit of a writer that ends after this is in the WAL that is read next
+	hasWriter := writer.Open || r.db.IsBusy()
 	wal, err := r.db.WAL()
-	hasWriter := writer.Open
 	if r.set.Primary.IsPaused() { // the application cannot end its transaction
 		writer = dbfile.Transaction{}
 	}

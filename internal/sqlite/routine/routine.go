@@ -8,17 +8,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-// Every calls f once per period until ctx ends, starting after the first period.
+// Every calls f once per period until ctx ends. Loops whose periods are multiples of each other share their wake-ups.
 func Every(ctx context.Context, period time.Duration, f func()) {
-	for tick := time.Tick(period); ctx.Err() == nil; {
-		select {
-		case <-ctx.Done():
-		case <-tick:
-			f()
-		}
+	for pulse.Sleep(ctx, period) {
+		f()
 	}
 }
 

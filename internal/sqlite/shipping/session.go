@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -160,7 +161,7 @@ func (s *Session) readCommits() {
 	s.sender.spawn(s.sendMarks)
 	for wait.Sleep(s.reading, pollPeriod) {
 		if !source.Poll(s) {
-			s.sender.pollNow.Await(s.reading, idlePoll)
+			s.sender.pollNow.Await(s.reading, pulse.Next(time.Now(), idlePoll))
 		}
 	}
 }
@@ -173,7 +174,7 @@ func (s *Session) sendMarks() {
 		s.sender.locked(func() { unmarked = s.unmarked })
 		pause = failover.PingPeriod
 		if unmarked == 0 && !marked.IsZero() {
-			pause = idlePoll
+			pause = pulse.Next(time.Now(), idlePoll)
 		}
 		if due := marked.IsZero() || unmarked > markBytes || unmarked > 0 && time.Since(marked) > markPeriod; !due {
 			continue

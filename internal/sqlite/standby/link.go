@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -37,13 +38,14 @@ func (s *Standby) rank() shipping.Rank {
 
 // watchLink advises from the link alone, which shows a dead primary long before its heartbeats do.
 func (s *Standby) watchLink(ctx context.Context, advise func(failover.Advice)) {
-	for wait.Sleep(ctx, suspicionPoll) {
+	for pause := suspicionPoll; wait.Sleep(ctx, pause); {
 		advice := s.judgeLink(ctx)
 		s.suspects.Store(advice == failover.Claim)
 		if advice != failover.Follow {
 			advise(advice)
+			pause = suspicionPoll
 		} else {
-			wait.Sleep(ctx, failover.PingPeriod-suspicionPoll)
+			pause = pulse.Next(time.Now(), failover.PingPeriod)
 		}
 	}
 }

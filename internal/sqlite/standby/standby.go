@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sqlite/statedir"
+	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -156,6 +157,9 @@ func (s *Standby) run(ctx context.Context) role.Outcome {
 		}
 		s.assess(ctx)
 		pause := n.Interval - time.Since(began)
+		if _, steady := n.Receiver.Steady(); steady && pause > failover.PingPeriod { // it wakes up for the pings anyway
+			pause = time.Until(time.Now().Add(pause).Truncate(failover.PingPeriod))
+		}
 		if err != nil {
 			s.known = replica.History{}
 			s.surveyed, pause = time.Time{}, min(maxRetryWait, 500*time.Millisecond<<min(s.restores, 8))
@@ -171,13 +175,13 @@ func (s *Standby) pause(ctx context.Context, d time.Duration, advice <-chan fail
 	if d <= 0 { // a standby that is always behind must still take requests
 		d = time.Millisecond
 	}
-	for end, check := time.After(d), time.Tick(host.ReportPoll); ; {
+	for end := time.After(d); ; {
 		select {
 		case <-ctx.Done():
 			return role.Outcome{Event: role.Stopped}
 		case <-end:
 			return role.Outcome{}
-		case <-check:
+		case <-time.After(pulse.Next(time.Now(), 2*host.ReportPoll)):
 			s.assess(ctx)
 		case request := <-s.promotions:
 			outcome, _ := s.servePromotion(ctx, request) // the caller has the error

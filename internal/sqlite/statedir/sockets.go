@@ -36,7 +36,7 @@ const (
 	doorbellFile  = "control" // a command changes its time to ask for controlSocket
 
 	socketTimeout = 5 * time.Second
-	doorbellPoll  = 50 * time.Millisecond
+	doorbellPoll  = 100 * time.Millisecond
 	socketLife    = 500 * time.Millisecond
 )
 
@@ -127,7 +127,7 @@ func reachControl(ctx context.Context, db string, send func(socket string) error
 		if err := os.Chtimes(socketPath(dir, doorbellFile), time.Time{}, time.Now()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if !wait.Sleep(ctx, doorbellPoll/2) {
+		if !wait.Sleep(ctx, doorbellPoll/10) {
 			return ctx.Err()
 		}
 	}

@@ -124,12 +124,14 @@ var parts = map[string]part{
 		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
 			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
+		{"a database for each customer", in("e2e/sqlite", "SignUpsAreCoveredWhateverTheirNames StuckDatabaseStopsNoOther DatabasePastTheLimit")},
+		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
 		{"confirmed commits", in("e2e/sqlite", "Sync SyncInADirectory SyncOfAReplacedPrimary")},
 		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
 			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
 		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules LargeMigrationRaisesNoAlarm Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
-		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToTheGate UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
+		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
 	}},
