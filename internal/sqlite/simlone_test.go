@@ -95,6 +95,23 @@ func TestLoneHostNeverPauses(t *testing.T) {
 	})
 }
 
+func TestOutageJustAfterAFirstStartPausesNothing(t *testing.T) {
+	bubble(t, 1, func(t *testing.T) {
+		w := simulate(t, 1, 1, setup{})
+		for len(w.writers()) == 0 {
+			time.Sleep(time.Millisecond)
+		}
+		h := w.only(t, 1)
+		route(stall, h)
+		if gap := w.longestGap(time.Minute); gap > time.Second {
+			t.Errorf("no commit for %s", gap)
+		}
+		route(healthy, h)
+		time.Sleep(20 * time.Second)
+		w.requireUninterrupted(t, 1, 1)
+	})
+}
+
 func TestExplicitLeaseHoldsOnALoneHost(t *testing.T) {
 	aloneWith(t, 1, setup{fenceAfter: 8 * time.Second}, func(t *testing.T, _ uint64, w *world, h *simHost) {
 		h.requireLone(t, false)

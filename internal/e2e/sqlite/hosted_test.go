@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -64,7 +65,7 @@ func TestSingleHostRidesOutAStall(t *testing.T) {
 	a.stop()
 	f.holds(f.restored(), commits)
 
-	// After a clean stop, a replacement does not wait for the long lease.
+	// After a clean stop, a replacement does not wait.
 	b := f.launch(f.add())
 	f.hosts = f.hosts[1:]
 	b.healthy()
@@ -84,17 +85,27 @@ func TestExplicitLeaseWins(t *testing.T) {
 	a.logged("resumed the application")
 }
 
-func TestReplacementWaitsForTheLongLease(t *testing.T) {
+func TestEmptyHostReplacesALoneOne(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet("app.db")
 	a := f.launch(f.add()).healthy()
-	rejoin := a.isolate() // its application goes on, and the commit log shows any overlap
-	b := f.launch(f.add())
-	b.answers("/health", http.StatusServiceUnavailable, "waits for its lease of 1m10s")
-	f.primary(a)
+	f.replicated()
+	began, rejoin := time.Now(), a.isolate()
+	b := f.add()
+	f.machines = map[string]string{a.address: "both", b.address: "both"} // the one case in which two applications run at once
+	f.launch(b).answers("/health", http.StatusServiceUnavailable, "1m10s")
+	b.answers("/primary", http.StatusOK, "")
+	if waited := time.Since(began); waited < failover.LoneSilence-5*time.Second {
+		t.Errorf("a takeover after %s", waited)
+	}
+	unreplicated := f.commits()
 	rejoin()
 	a.logged("following")
 	f.ready()
+	kept := f.keptRows(a) + b.rows()
+	if i := slices.IndexFunc(unreplicated, func(c commit) bool { return !setOf(kept)[c.value] }); i >= 0 {
+		t.Errorf("the commit %s is in no file", unreplicated[i].value)
+	}
 }
 
 // The primary has neither the bucket nor its standby.
@@ -224,7 +235,7 @@ func TestStartInAnAgedEpoch(t *testing.T) {
 	f.age(before)
 	a.program = ""
 	f.launch(a).healthy().logged("starting a new epoch")
-	f.store.Stall(failover.MinLease + 2*time.Second) // the new epoch has the long lease too
+	f.store.Stall(failover.MinLease + 2*time.Second) // it needs no lease in the new epoch either
 	f.commit()
 	commits := f.commits()
 	a.run(0, "safe", "sync", a.db)

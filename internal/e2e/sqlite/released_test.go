@@ -135,7 +135,6 @@ func TestReleasedFiles(t *testing.T) {
 					a, b = b, a
 				}
 				a.automatic("--exec", "sleep 100").answers("/health", 200, `"primary"`).insert("d")
-				// A primary that finds no standby's report soon moves on to an epoch with the long lease.
 				if epoch := regexp.MustCompile(`msg=replicating .* epoch=(\d+)`).FindStringSubmatch(a.output()); epoch == nil || epoch[1] != "3" {
 					t.Errorf("the first epoch is not 3: %q", epoch)
 				}

@@ -76,7 +76,7 @@ func (k *Keeper) IsLone() (isLone bool) {
 	return isLone
 }
 
-// GoAlone gives the lease up with the next renewal. The host's disk must say that there is no other host.
+// GoAlone gives the lease up with the next renewal. The primary must accept no standby before Join.
 func (k *Keeper) GoAlone() {
 	if k.Lease > 0 {
 		k.update(func() { k.solitude = lone })

@@ -91,6 +91,16 @@ func (p *Primary) accept(ctx context.Context) error {
 	return nil
 }
 
+// findSolitude precedes the first heartbeat, so that an outage just after a first start pauses nothing.
+func (p *Primary) findSolitude(ctx context.Context, m *monitor) {
+	if p.keeper.Lease == 0 || p.keeper.IsLone() || !p.host.MayBeLone() {
+		return
+	}
+	if _, err := m.listOthers(ctx); err == nil && p.solitude.mayRecord() {
+		p.keeper.GoAlone()
+	}
+}
+
 // recordSolitude has the disk and the lease follow what is known about other hosts.
 func (p *Primary) recordSolitude() {
 	h, m := p.host, p.monitor.Load()
@@ -109,6 +119,7 @@ func (p *Primary) recordSolitude() {
 	}
 	p.keeper.GoAlone()
 	if !wasLone {
+		m.beatNow.Send()
 		h.Log.Info("there is no other host, so the application does not depend on the bucket")
 	}
 }

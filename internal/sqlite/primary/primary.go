@@ -202,6 +202,9 @@ func (p *Primary) begin(ctx context.Context, t Tenure) role.Outcome {
 	var next *replica.Epoch
 	var err error
 	if !t.announced && !m.isDetached {
+		if t.Ready == nil { // a promotion has no time for it
+			p.findSolitude(ctx, m)
+		}
 		if next, err = p.firstHeartbeat(ctx, t.Epoch, m.enteringReport); err != nil {
 			return role.Fail(err)
 		}
