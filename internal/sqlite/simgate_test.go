@@ -330,6 +330,8 @@ func TestStandbyThatDisagreesWithTheBucketRestoresASnapshot(t *testing.T) {
 	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		current, epoch := w.synchronous(primary), primary.current().host.CurrentHealth().Epoch
 		w.misread(primary)
+		route(noUploads, primary) // the next upload rewrites the page, so a standby that applies both at once has no wrong file
+		time.AfterFunc(time.Second, func() { route(healthy, primary) })
 		if gap := w.longestGap(20 * time.Second); gap > time.Second {
 			t.Errorf("seed %d: no commit for %s", seed, gap)
 		}

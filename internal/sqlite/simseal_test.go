@@ -171,7 +171,7 @@ func TestBusyStandbyWatchesThePrimary(t *testing.T) {
 				h.powerOff()
 			}
 		}
-		time.Sleep(15 * time.Second)
+		time.Sleep(replica.SteadyHeartbeat + replica.HeartbeatTimeout + 2*replica.HeartbeatInterval) // it looks at every second survey
 		var n *node
 		w.do(func() { n = newcomer.boot.node })
 		if h := n.host.CurrentHealth(); !h.Has(alarm.SQLiteNoPrimary) || h.Ready {

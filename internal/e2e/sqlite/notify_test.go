@@ -381,6 +381,7 @@ func TestStartDuringAnOutageIsTold(t *testing.T) {
 	s := onS3(t, s3test.Start)
 	r := s.receiver("")
 	a := s.host().insert("a").replicate("--notify", r.file).healthy()
+	s.host().follow().healthy().stop() // a lone host would start
 	a.stop()
 	a.disconnect()
 	a.replicate("--notify", r.file)

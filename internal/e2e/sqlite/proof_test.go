@@ -204,8 +204,8 @@ func TestExportsAndBackupsAreCoveredAsPlainFiles(t *testing.T) {
 	export := a.beside("exports/one")
 	f.check(os.MkdirAll(filepath.Dir(export.db), 0o700))
 	f.perform(a, fmt.Sprintf("ATTACH '%s' AS e; CREATE TABLE e.t (id INTEGER PRIMARY KEY, value); INSERT INTO e.t (value) VALUES ('exported'); DETACH e", export.db))
-	f.check(os.WriteFile(export.db+"-journal", make([]byte, 512), 0o600)) // as in a transaction that lasts until a scan
-	a.logged("cannot replicate a database")
+	f.check(os.WriteFile(export.db+"-journal", make([]byte, 512), 0o600)) // as in a transaction that lasts until the scan of a sync
+	a.run(0, "", "sync", f.path(a))
 	f.check(os.Remove(export.db + "-journal"))
 	f.await("a synchronous standby", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 1 })
 	f.ready()

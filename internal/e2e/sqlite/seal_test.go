@@ -87,6 +87,7 @@ func TestStopSealsUnlessNoStandbyCanTakeOver(t *testing.T) {
 func TestStopSealsIfItCannotReadTheReports(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	a := onS3(t, s3test.Start).host().insert("a").replicate(idleApplication).healthy()
+	a.site.host().follow().isSynchronous().stop() // a lone host knows that there is no other
 	a.filter(func(r *http.Request) bool { return !strings.Contains(r.URL.Query().Get("prefix"), "holdfast/hosts") })
 	a.stop()
 	a.refusesWrites().reconnect()
@@ -207,9 +208,10 @@ func TestOnlyHostStaysWritableWhileItWaitsForTheBucket(t *testing.T) {
 	a := onS3(t, s3test.Start).host().insert("a")
 	a.automatic(idleApplication).healthy().stop()
 	a.disconnect()
-	a.automatic(idleApplication).answers("/health", 503, "no_role").insert("b").reconnect()
+	a.automatic(idleApplication).answers("/health", 503, "starting").insert("b")
+	a.answers("/primary", 200, "bucket_unreachable").insert("c").reconnect()
 	a.healthy().stop()
-	a.restored().has("a b ")
+	a.restored().has("a b c ")
 }
 
 func TestLostLeaseSeals(t *testing.T) {
