@@ -166,7 +166,6 @@ func TestUncoveredDatabaseEndsReadiness(t *testing.T) {
 	t.Parallel()
 	for kind, c := range map[string]struct{ name, mode string }{
 		"temporary": {"work.tmp", "WAL"}, "temporary with a journal": {"a#b.tmp", "DELETE"},
-		"hidden with a journal": {".state.db", "DELETE"}, "named like a backup": {"ledger.old", "DELETE"}, "no extension and a journal": {"tenants/two", "DELETE"},
 	} {
 		t.Run(kind, func(t *testing.T) {
 			name, mode := c.name, c.mode

@@ -127,3 +127,45 @@ func TestDatabasePastTheLimit(t *testing.T) {
 	f.losesNothing(a).beside("extra.db").has("first ")
 	b.beside("tenant-997.db").has("first ")
 }
+
+// With the default journal, only its use tells such a database from an export.
+func TestTenantWithoutADatabasesNameIsAdopted(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet(fourFiles[:2]...).loaded("NORMAL")
+	a := f.launch(f.add()).healthy()
+	f.check(os.Mkdir(a.beside("tenants").db, 0o700))
+	f.perform(a.beside("tenants/pooled.com"), schema+"INSERT INTO t (value) VALUES ('first')")
+	a.run(0, "", "sync", f.path(a))
+	f.restoredDirectory().beside("tenants/pooled.com").has("first ")
+
+	f.launch(f.add())
+	request := func(value string) {
+		f.ready()
+		f.perform(a, fmt.Sprintf("ATTACH '%s' AS e; CREATE TABLE IF NOT EXISTS e.t (id INTEGER PRIMARY KEY, value); INSERT INTO e.t (value) VALUES ('%s'); DETACH e", a.beside("tenants/42").db, value))
+	}
+	request("first")
+	f.await("a synchronous standby", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 1 })
+	request("second")
+	a.logged("msg=replicating file=tenants/42")
+	f.await("a synchronous standby", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 2 })
+	request("third")
+	f.dieInSilence(a)
+	f.losesNothing(a).beside("tenants/42").has("first second third ")
+}
+
+
+func TestLostTenantCostsTheOthersNothingInAnOutage(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")
+	a := f.launch(f.add()).healthy()
+	f.perform(a.beside("lost.db"), signUp)
+	a.run(0, "", "sync", f.path(a))
+	a.disconnect()
+	f.commitsMore(20)
+	f.check(os.Remove(a.beside("lost.db").db))
+	a.logged("handover incomplete")
+	a.reconnect()
+	f.replicated()
+	f.holds(a, f.commits())
+	a.keepsNothing().beside("lost.db").has("first ")
+}

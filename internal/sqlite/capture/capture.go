@@ -70,6 +70,7 @@ type Files struct {
 
 	covering  sync.Mutex           // keeps the reports of uncovered in order
 	uncovered map[string]uncovered // by the path that is written
+	review    *time.Timer          // nil before the first of those
 }
 
 // New opens nothing yet.
@@ -82,6 +83,9 @@ func (c *Files) Close() {
 	if c == nil {
 		return
 	}
+	c.covering.Lock()
+	clear(c.uncovered)
+	c.covering.Unlock()
 	for _, f := range c.list() {
 		f.lock()
 		f.tail.Close()

@@ -1,7 +1,7 @@
 package capture
 
 import (
-	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,12 +14,13 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
 	"github.com/holdfast-db/holdfast/internal/sys/fileops"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // plainRest is how long after its last commit a closed database with a rollback journal counts as a plain file again.
 const plainRest = 3 * time.Second
 
-// adoptAfter is how long such a file may stay uncovered before it counts as a database, and no longer as an export.
+// adoptAfter is how long such a file may get commits without a rest before it counts as a database, and no longer as an export.
 const adoptAfter = time.Minute
 
 // uncovered is a database that gets commits, and cannot be a member.
@@ -28,7 +29,14 @@ type uncovered struct {
 	cause            error
 	endsClosed       bool // it has a rollback journal, and is copied as a plain file
 	mayAdopt         bool // it can become a member
+	wasWhole         bool // it may be adopted, and was a database before its first commit here
 	since, committed time.Time
+}
+
+// isDatabase reports whether the file is no export. An export is written in one go, and then closed.
+func (u uncovered) isDatabase(path string) bool {
+	restsOpen := time.Since(u.committed) > plainRest && layout.FileSize(path+"-journal") == 0
+	return u.mayAdopt && (u.wasWhole || restsOpen || time.Since(u.since) > adoptAfter)
 }
 
 // recordUncovered handles a write to a file that is no member. If that commits to a database in the directory, it must wait
@@ -45,13 +53,17 @@ func (c *Files) recordUncovered(w gate.Write, database string) shipping.Ticket {
 		u.cause, u.endsClosed = errors.New("it is encrypted: move it out of the directory, or leave it out with --exclude"), true
 	case c.commitsInPlace(w):
 		u.endsClosed, u.mayAdopt = true, layout.MayBeMember(name)
+		_, isSQLite := dbfile.ReadCounters(w.Path)
+		u.wasWhole = isSQLite && u.mayAdopt
 	default:
 		return shipping.Ticket{}
 	}
 	note := func() {
 		c.covering.Lock()
-		u.committed = time.Now()
-		u.since = cmp.Or(c.uncovered[w.Path].since, u.committed)
+		u.since, u.committed = time.Now(), time.Now()
+		if first, found := c.uncovered[w.Path]; found {
+			u.since, u.wasWhole = first.since, first.wasWhole
+		}
 		c.uncovered[w.Path] = u
 		c.covering.Unlock()
 		c.reviewCoverage()
@@ -89,11 +101,24 @@ func (c *Files) commitsInPlace(w gate.Write) bool {
 
 // isCured reports whether the file at path is gone, is a member, or is whole as a plain file.
 func (c *Files) isCured(path string, u uncovered) bool {
-	mayBePlain := u.endsClosed && time.Since(u.committed) > plainRest
+	mayBePlain := u.endsClosed && !u.wasWhole && time.Since(u.committed) > plainRest
 	return !fileops.MayExist(path) || c.Member(u.name) != nil || mayBePlain && !c.Tree.IsBeingWritten(u.name)
 }
 
-// reviewCoverage reports whether every database of the directory is covered.
+// AwaitCoverage gives each new file that is open the time to be closed or to count as a database.
+func (c *Files) AwaitCoverage(ctx context.Context) {
+	began := time.Now()
+	isUndecided := func(u uncovered) bool {
+		return u.mayAdopt && u.since.Before(began) && time.Since(u.since) < 2*plainRest && c.Tree.IsBeingWritten(u.name)
+	}
+	_ = wait.Until(ctx, reviewPeriod/10, func() bool { // otherwise the caller fails too
+		c.covering.Lock()
+		defer c.covering.Unlock()
+		return !slices.ContainsFunc(slices.Collect(maps.Values(c.uncovered)), isUndecided)
+	})
+}
+
+// reviewCoverage reports whether every database of the directory is covered. It repeats itself while one is not.
 func (c *Files) reviewCoverage() {
 	if !c.Directory {
 		return
@@ -101,8 +126,8 @@ func (c *Files) reviewCoverage() {
 	c.covering.Lock()
 	defer c.covering.Unlock()
 	maps.DeleteFunc(c.uncovered, c.isCured)
-	for _, u := range c.uncovered {
-		if u.mayAdopt && time.Since(u.since) > adoptAfter {
+	for path, u := range c.uncovered {
+		if u.isDatabase(path) {
 			c.Adopt(u.name)
 		}
 	}
@@ -110,6 +135,10 @@ func (c *Files) reviewCoverage() {
 		c.Cover(c.Unreplicable())
 		return
 	}
+	if c.review == nil {
+		c.review = time.AfterFunc(reviewPeriod, c.reviewCoverage)
+	}
+	c.review.Reset(reviewPeriod)
 	u := c.uncovered[slices.Min(slices.Collect(maps.Keys(c.uncovered)))]
 	c.Cover(fmt.Errorf("the database %s is not replicated, because %w", u.name, u.cause))
 }

@@ -68,6 +68,12 @@ func (p *Primary) mayResign(cause error) bool {
 	return p.host.Automatic || errors.Is(cause, statedir.ErrLost)
 }
 
+// keepsOtherDatabases reports whether a directory that has lost a database must start again from its own files.
+// Without a current standby, the others may have commits that exist nowhere else.
+func (p *Primary) keepsOtherDatabases() bool {
+	return p.local != nil && p.local.HasIntactCatalog() && !p.sender.MayHaveCurrentStandby()
+}
+
 // becameUnfit stops the primary so that a standby takes over. It returns role.Done if the primary stays.
 func (p *Primary) becameUnfit(ctx context.Context, cause error) role.Outcome {
 	if o := p.adoptReplacements(ctx); o.Event != role.Done {
@@ -80,7 +86,7 @@ func (p *Primary) becameUnfit(ctx context.Context, cause error) role.Outcome {
 	o := role.Outcome{Event: role.Resigned, Err: fmt.Errorf("gave up the primary role: %w", cause)}
 	if errors.Is(cause, statedir.ErrLost) {
 		o.Event = role.StateLost
-	} else if errors.Is(cause, dbfile.ErrReplaced) {
+	} else if errors.Is(cause, dbfile.ErrReplaced) && !p.keepsOtherDatabases() {
 		o.Event = role.FileLost
 	}
 	// Only this host has the commits that it can no longer upload. With its file intact, it should resume.

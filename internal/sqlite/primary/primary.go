@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/capture"
 	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guest"
@@ -44,12 +45,13 @@ type Primary struct {
 	hosts    hostWatch
 	solitude solitude
 
-	writer Writer          // nil until the files are open
-	local  *localWriter    // the same, unless the simulator has replaced it
-	source shipping.Source // nil without --exec, and before the first heartbeat
-	app    supervised
-	guests *guest.Guests
-	moves  moves
+	writer   Writer                        // nil until the files are open
+	local    *localWriter                  // the same, unless the simulator has replaced it
+	source   shipping.Source               // nil without --exec, and before the first heartbeat
+	captured atomic.Pointer[capture.Files] // the same for other goroutines, unless the simulator has replaced it
+	app      supervised
+	guests   *guest.Guests
+	moves    moves
 
 	renewNow routine.Signal // the epoch's deleted files slow Litestream down
 

@@ -28,6 +28,9 @@ func (p *Primary) sync(ctx, run context.Context) (replica.Position, error) {
 		if m == nil {
 			return replica.Position{}, errkind.Refuse("this host is not the primary of %s yet: try again in a moment", p.host.Shown)
 		}
+		if files := p.captured.Load(); files != nil {
+			files.AwaitCoverage(ctx)
+		}
 		at, err := m.sync(ctx)
 		if err == nil || errors.Is(err, errkind.ErrRefused) {
 			return at, err

@@ -133,6 +133,7 @@ func (w *localWriter) Capture() shipping.Source {
 		Bypassed: func(c bypass.Commit) { routine.Offer(w.bypasses, c) },
 		Cover:    func(gap error) { w.primary.sender.Protect(shipping.Coverage, gap) },
 	})
+	w.primary.captured.Store(w.capture)
 	return w.capture
 }
 

@@ -139,3 +139,6 @@ func (d *directory) reopenedAs(m *member) string {
 	}
 	return ""
 }
+
+// HasIntactCatalog reports whether a start could restore the databases that were lost, and keep the others.
+func (s *Set) HasIntactCatalog() bool { return s.directory != nil && s.root.inPlace() == nil }

@@ -124,7 +124,8 @@ var parts = map[string]part{
 		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
 			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
-		{"a database for each customer", in("e2e/sqlite", "SignUpsAreCoveredWhateverTheirNames StuckDatabaseStopsNoOther DatabasePastTheLimit")},
+		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
+			DatabasePastTheLimit LostTenantCostsTheOthersNothingInAnOutage`)},
 		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
 		{"confirmed commits", in("e2e/sqlite", "Sync SyncInADirectory SyncOfAReplacedPrimary")},
 		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
