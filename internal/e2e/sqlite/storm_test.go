@@ -166,7 +166,8 @@ func TestBusyApplicationKeepsItsLease(t *testing.T) {
 	primary := g.settled()
 	for _, pid := range primary.processes() { // so that a lack of memory cannot stop holdfast or its guard
 		p, err := procfs.NewProc(pid)
-		if program, _ := p.Executable(); err == nil && os.Geteuid() == 0 && program == primary.cmd.Path {
+		arguments, _ := p.CmdLine()
+		if program, _ := p.Executable(); err == nil && os.Geteuid() == 0 && program == primary.cmd.Path && !slices.Contains(arguments, "litestream") {
 			if status, _ := p.NewStatus(); status.VmLck == 0 {
 				t.Errorf("process %d has locked no memory", pid)
 			}

@@ -153,7 +153,6 @@ func TestTenantWithoutADatabasesNameIsAdopted(t *testing.T) {
 	f.losesNothing(a).beside("tenants/42").has("first second third ")
 }
 
-
 func TestLostTenantCostsTheOthersNothingInAnOutage(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("NORMAL")

@@ -119,7 +119,9 @@ func TestDatabaseOutOfReachIsAnAlarm(t *testing.T) {
 	defer func() { _ = db.Close() }()
 	_, err := db.ExecContext(t.Context(), "PRAGMA journal_mode=WAL; CREATE TABLE u (x)")
 	s.check(err)
-	a.answers("/health", 503, "tenants/data is not replicated")
+	a.logged("msg=replicating file=tenants/data") // its name is no obstacle
+	a.run(0, "", "sync", dir)
+	s.restoredDirectory().beside("tenants/data").has("d ")
 }
 
 // It runs alone, because this process must be idle.

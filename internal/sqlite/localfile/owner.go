@@ -140,5 +140,5 @@ func (o *Owner) SealedEnd(ctx context.Context) (replica.Position, bool) {
 // HasWriter reports whether another program has one of the files open for writing. None may be open in this process.
 func (o *Owner) HasWriter() bool {
 	inUse := func(name string) bool { return dbfile.HasWriter(filepath.Join(o.Home, name)) }
-	return dbfile.HasWriter(o.Path) || slices.ContainsFunc(o.Directory.managed(), inUse)
+	return dbfile.HasWriter(o.Path) || slices.ContainsFunc(o.Directory.sealable(), inUse)
 }

@@ -209,7 +209,7 @@ func (d *directory) record() (isIdle bool) {
 	set, c, now := d.set, &d.catalog, time.Now()
 	set.watcher.catchUp()
 	root := set.root.stream.Load()
-	uploaded, _ := root.progress()
+	uploaded := root.replicatedThrough()
 	latest := d.survey(now)
 	tree := d.tree.Status() // afterwards, so that it has every file that was closed before those commits
 	latest.noticed = tree.Noticed
@@ -294,7 +294,7 @@ func (d *directory) amend(status *Status, now time.Time) {
 			status.Lag, cause = max(status.Lag, waited), obstacle
 		}
 	}
-	lagging, hasLargeChange := d.amendByMembers(status, now)
+	hasLargeChange, lagging := d.amendByMembers(status, now)
 	awaitsLargeChange := hasLargeChange && lagging == nil && cause == nil
 	switch isLate := status.Lag > maxLag && !awaitsLargeChange; {
 	case isLate && lagging != nil:
@@ -309,7 +309,7 @@ func (d *directory) amend(status *Status, now time.Time) {
 }
 
 // amendByMembers adds the first alarm of each kind, apart from that about the lag, which it returns.
-func (d *directory) amendByMembers(status *Status, now time.Time) (lagging error, hasLargeChange bool) {
+func (d *directory) amendByMembers(status *Status, now time.Time) (hasLargeChange bool, lagging error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, m := range d.members {
@@ -326,7 +326,7 @@ func (d *directory) amendByMembers(status *Status, now time.Time) (lagging error
 			}
 		}
 	}
-	return lagging, hasLargeChange
+	return hasLargeChange, lagging
 }
 
 // describe lists the databases for a heartbeat, whose size it bounds. d may be nil.

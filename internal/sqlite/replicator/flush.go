@@ -259,10 +259,10 @@ func (d *directory) salvage(ctx context.Context, patience time.Duration) error {
 // hasUploaded reports whether the catalog in the bucket names every commit that members made before a time.
 func (d *directory) hasUploaded(members []*member, before time.Time) bool {
 	for _, m := range members {
-		if through, _ := m.replicator.stream.Load().progress(); !through.After(before) {
+		if through := m.replicator.stream.Load().replicatedThrough(); !through.After(before) {
 			return false
 		}
 	}
-	uploaded, _ := d.set.root.stream.Load().progress()
+	uploaded := d.set.root.stream.Load().replicatedThrough()
 	return d.catalog.isUploaded(d.survey(time.Now()).entries, uploaded)
 }

@@ -121,10 +121,7 @@ func (r *Replicator) switchTo(s *stream) {
 		}
 		r.state = halted
 	}
-	select {
-	case <-r.stalls: // of the old stream
-	default:
-	}
+	wait.Received(r.stalls) // of the old stream
 	r.stream.Store(s)
 }
 

@@ -169,11 +169,11 @@ func (s *stream) through() time.Time {
 	return s.tracker.through
 }
 
-// progress returns through, and when a transfer last moved on.
-func (s *stream) progress() (through, moved time.Time) {
+// replicatedThrough is through for a caller without s.mu.
+func (s *stream) replicatedThrough() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.through(), s.remote.moved
+	return s.through()
 }
 
 // hurry has the commits that may not be in the bucket uploaded without delay.
