@@ -248,7 +248,7 @@ func (l *loop) leadAlone(ctx context.Context) role.Outcome {
 		err = fmt.Errorf("%s may lack commits of its last upload", h.Shown)
 	}
 	if err == nil {
-		err = h.Directory.AdmitMembers(ctx, recorded, localfile.RefuseStale)
+		err = h.Directory.AdmitMembers(ctx, recorded, localfile.RestoreNothing)
 	}
 	if err != nil { // only its text, because the bucket may have what the file lacks
 		return role.Fail(fmt.Errorf("%s does not answer, and this host cannot start without it: %s", h.Replica.URL(), err.Error()))

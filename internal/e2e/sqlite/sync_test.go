@@ -107,7 +107,7 @@ func TestSyncNeedsARestorableEpoch(t *testing.T) {
 	a := s.host().insert("a").replicate("--interval", "1h").healthy()
 	store, err := bucket.Open(t.Context(), s.s3.Options("app"))
 	s.check(err)
-	s.await("the first snapshot, which would repair the epoch", func() bool { return len(buckettest.Keys(t, store, "epoch-0000000001/0009/")) > 0 })
+	s.await("the first compactions, which would repair the epoch", func() bool { return len(buckettest.Keys(t, store, "epoch-0000000001/0001/")) > 0 })
 	s.check(store.Delete(t.Context(), buckettest.Keys(t, store, "epoch-")...))
 	a.insert("b").run(0, `"epoch": 2`, "sync", a.db, "--json")
 	a.kill()

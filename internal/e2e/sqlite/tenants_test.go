@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -167,4 +168,53 @@ func TestLostTenantCostsTheOthersNothingInAnOutage(t *testing.T) {
 	f.replicated()
 	f.holds(a, f.commits())
 	a.keepsNothing().beside("lost.db").has("first ")
+}
+
+func TestRenamedTenantSurvivesItsPrimary(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, end := range map[string]func(f *fleet, a *host){
+		"stop": func(_ *fleet, a *host) { a.stop(); a.logged("complete=true") },
+		"kill": func(f *fleet, a *host) {
+			a.filter(func(r *http.Request) bool {
+				return r.Method != http.MethodPut || !strings.Contains(r.URL.Path, "/"+replica.StreamsDir(1))
+			})
+			a.logged("database was deleted")
+			time.Sleep(2 * time.Second) // in which the catalog could drop the old name
+			f.powerCut(a)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).idle()
+			a := f.launch(f.add().insert("a").addTenants(1)).healthy()
+			b := f.launch(f.add())
+			f.ready()
+			old, renamed := "tenant-0.db", "renamed.db"
+			f.check(os.Rename(a.beside(old).db, a.beside(renamed).db))
+			end(f, a)
+			b.answers("/primary", http.StatusOK, "")
+			if name == "kill" && !present(b.beside(renamed).db) {
+				renamed = old
+			}
+			b.beside(renamed).has("first ")
+		})
+	}
+}
+
+func TestTenantDeletedInAnOutageStaysDeleted(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...).loaded("FULL")
+	a := f.launch(f.add().addTenants(1)).healthy()
+	f.commit()
+	a.run(0, "", "sync", f.path(a))
+	a.disconnect()
+	a.put("upload.txt", "for which the catalog waits")
+	f.check(os.Remove(a.beside("tenant-0.db").db))
+	a.logged("database was deleted")
+	a.kill()
+	f.launch(a).answers("/primary", http.StatusOK, "bucket_unreachable")
+	a.reconnect()
+	a.healthy().run(0, "", "sync", f.path(a))
+	if present(a.beside("tenant-0.db").db) || present(f.restoredDirectory().beside("tenant-0.db").db) {
+		t.Error("the tenant has come back")
+	}
 }

@@ -60,6 +60,8 @@ func TestWorkerOutlastsACrashOfHoldfast(t *testing.T) {
 		t.Run(layout, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet(files...)
 			a := f.launch(f.add()).healthy()
+			f.commit()
+			a.run(0, "", "sync", f.path(a)) // a connection holds a lock only in WAL mode
 			worker := a.console()
 			a.kill()
 			a.filter(func(r *http.Request) bool { return r.URL.Query().Has("prefix") || a.swallow() })

@@ -22,6 +22,7 @@ const (
 	RefuseStale      Leeway = iota
 	RestoreTruncated        // those that have lost the end of their WAL; such a start also goes ahead beside a write transaction
 	RestoreStale
+	RestoreNothing // not even a missing one, because the bucket does not answer
 )
 
 // AdmitMembers compares each file with the catalog, which has been admitted. It restores those that are missing or stale. d may be nil.
@@ -32,6 +33,11 @@ func (d *Directory) AdmitMembers(ctx context.Context, catalog plan.Evidence, may
 	entries, err := d.entries(ctx)
 	if err != nil {
 		return err
+	}
+	if may == RestoreNothing { // the catalog waits for the bucket before it drops a deleted database
+		entries = slices.DeleteFunc(entries, func(e dbfile.Entry) bool {
+			return !d.IsManaged(e.Name) && !fileops.MayExist(d.MemberFile(e.Name).Path)
+		})
 	}
 	return d.withMembers(entries, func(e dbfile.Entry, m *File) error { return m.admitOrRestore(ctx, e, catalog, may) })
 }
@@ -44,6 +50,8 @@ func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog p
 		return errkind.Refuse("%s is a torn standby: run without --force to restore it again", d.Path)
 	case catalog.Force:
 		return d.checkWAL(d.memberEvidence(entry, catalog))
+	case may == RestoreNothing && !fileops.MayExist(d.Path):
+		return fmt.Errorf("%s is missing", d.Path)
 	case d.Dir.Role == replica.RoleStandby: // a promotion or an earlier restore was interrupted
 		return d.restoreInPlace(ctx, entry)
 	case !fileops.MayExist(d.Path):

@@ -77,7 +77,7 @@ func (p *Primary) giveWay(current *replica.Epoch) {
 // It gives up when app, which may be nil, exits.
 func (p *Primary) prepareStop(app *child.Process) {
 	const patience, limit = 2 * time.Second, 20 * time.Second // without progress, and in all
-	m, began := p.monitor.Load(), time.Now()
+	m, began, isLone := p.monitor.Load(), time.Now(), p.host.IsLone()
 	if m.isDetached {
 		return
 	}
@@ -93,7 +93,8 @@ func (p *Primary) prepareStop(app *child.Process) {
 	defer giveUp()
 	go func() {
 		_ = wait.Until(upload, poll, func() bool {
-			return time.Since(timemath.Later(began, p.writer.Status().Moved)) > patience
+			awaitsBucket := isLone && m.silence() > time.Since(began) && m.silence() < limit // the stop would do so without the application
+			return time.Since(timemath.Later(began, p.writer.Status().Moved)) > patience && !awaitsBucket
 		})
 		giveUp()
 	}()
@@ -179,7 +180,7 @@ func (p *Primary) flushPatience(why ending) time.Duration {
 	if why.unfit || p.sender.HasCurrentStandby() && m.isCutOff() { // that has every commit, and waits for this host
 		return resignFlush
 	}
-	if m.bucketError() != nil {
+	if m.bucketError() != nil || m.silence() > 2*m.timing.Heartbeat {
 		return max(replicator.FlushTimeout-m.silence(), resignFlush)
 	}
 	return replicator.FlushTimeout
@@ -274,7 +275,8 @@ func (p *Primary) writeLastHeartbeat(e *replica.Epoch, beat replica.Heartbeat, s
 		if err = p.keeper.Leave(context.Background(), beat); err == nil && try == 0 && saved {
 			_ = p.host.SavePrimary(0, sealAtStart)
 		}
-		if err == nil || !saved {
+		isOfUse := beat.Complete || !p.host.IsLone()
+		if err == nil || !saved || !isOfUse {
 			break
 		}
 	}

@@ -137,13 +137,16 @@ func (s *stream) runAudit(ctx context.Context, period time.Duration) {
 	}
 }
 
-// auditAll fails if a file of any stream is missing or damaged.
-func (s *Set) auditAll(ctx context.Context) error {
+// auditAll fails if a file of any stream is missing or damaged. With repairs, it has that stream replaced.
+func (s *Set) auditAll(ctx context.Context, repairs bool) error {
 	var all errgroup.Group
 	all.SetLimit(parallelReads)
 	for _, each := range s.streams() {
 		all.Go(func() error {
 			result, err := each.auditor.Audit(ctx, each.position(), replica.Minimal, 64<<20)
+			if repairs && errors.Is(err, replica.ErrDamaged) {
+				each.reportDamage(err)
+			}
 			if err != nil && each.replicator.name != "" {
 				return fmt.Errorf("%s: %w", each.replicator.name, err)
 			}
@@ -158,7 +161,7 @@ func (s *Set) auditAll(ctx context.Context) error {
 func (s *Set) checkRestorable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.auditLimit())
 	defer cancel()
-	files := routine.Start(func() error { return s.auditAll(ctx) })
+	files := routine.Start(func() error { return s.auditAll(ctx, false) })
 	_, err := s.Host.Replica.Successor(ctx, s.root.stream.Load().id)
 	return cmp.Or(err, files())
 }

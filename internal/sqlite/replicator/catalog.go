@@ -156,14 +156,18 @@ func (d *directory) survey(now time.Time) survey {
 			result.through = m.through
 		}
 	}
-	if d.fault != nil { // whatever took one database may have taken the others that are gone
-		for _, e := range saved {
-			if _, found := findMember(d.members, e.Name); !found {
-				result.entries = append(result.entries, e)
-			}
+	present := len(result.entries)
+	for _, e := range saved {
+		if _, found := findMember(d.members, e.Name); found {
+			continue
 		}
-		slices.SortFunc(result.entries, func(a, b dbfile.Entry) int { return cmp.Compare(a.Name, b.Name) })
+		name, wasRenamed := d.renamed[e.Name]
+		awaitsNewName := wasRenamed && dbfile.FindEntry(result.entries[:present], name).Name == ""
+		if awaitsNewName || d.fault != nil { // whatever took one database may have taken the others that are gone
+			result.entries = append(result.entries, e)
+		}
 	}
+	slices.SortFunc(result.entries, func(a, b dbfile.Entry) int { return cmp.Compare(a.Name, b.Name) })
 	return result
 }
 

@@ -74,6 +74,9 @@ func (c *classifier) claim(name string) {
 	})
 }
 
+// disown follows the closing of a database. Its name stays claimed, and its file may become a database under another one.
+func (c *classifier) disown(name string) { c.update(func() { c.claimed[name] = nil }) }
+
 // release gives up the claims on the names that are not in use, and returns those.
 func (c *classifier) release(isInUse func(name string) bool) (names []string) {
 	c.update(func() {

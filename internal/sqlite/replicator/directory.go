@@ -48,6 +48,7 @@ type directory struct {
 	mu        sync.Mutex
 	members   []*member // sorted by name; it is replaced, and never changed
 	waiting   map[string]waitingFile
+	renamed   map[string]string    // the new names of dropped databases, until the catalog has those
 	retired   map[uint64]time.Time // the streams of this epoch that have ended
 	fault     error                // a database was lost
 	misplaced error                // a database is not at its path, and may come back
@@ -71,7 +72,7 @@ type member struct {
 func newDirectory(s *Set) *directory {
 	return &directory{
 		set: s, catalog: catalog{recordNow: routine.NewSignal()}, scanNow: routine.NewSignal(),
-		scanning: routine.NewLock(), numbering: routine.NewLock(), waiting: map[string]waitingFile{},
+		scanning: routine.NewLock(), numbering: routine.NewLock(), waiting: map[string]waitingFile{}, renamed: map[string]string{},
 	}
 }
 
@@ -330,6 +331,7 @@ func (d *directory) drop(m *member) {
 		d.members = slices.DeleteFunc(slices.Clone(d.members), func(other *member) bool { return other == m })
 	})
 	r.db.Release()
+	d.classifier.disown(r.name)
 	_ = d.set.Host.Directory.Forget(r.name, r.file)
 }
 

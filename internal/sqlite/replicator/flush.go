@@ -83,7 +83,7 @@ func (s *Set) recheckFiles() error {
 	defer end()
 	ctx, cancel := context.WithTimeout(ctx, s.auditLimit())
 	defer cancel()
-	err := s.auditAll(ctx)
+	err := s.auditAll(ctx, true)
 	if err == nil {
 		s.rechecks.last = began
 	}

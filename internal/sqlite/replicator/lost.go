@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -82,6 +83,10 @@ func (d *directory) letGo(m *member, lost error) {
 		d.fail(lost)
 		return
 	}
+	if name := d.renamedTo(m); name != "" {
+		d.update(func() { d.renamed[m.replicator.name] = name })
+		d.classifier.suspect(name)
+	}
 	d.drop(m)
 	m.replicator.file.Log.Warn("database was deleted, and the standbys delete it too; `holdfast sqlite restore --to-time` brings it back")
 }
@@ -126,18 +131,37 @@ func (d *directory) checkReplacement(m *member, members []*member, final bool) e
 // reopenedAs returns the new name of a member's file, if a program has opened it there. That program
 // misses the commits in the WAL under the old name, and its own cannot be replicated.
 func (d *directory) reopenedAs(m *member) string {
+	name := d.renamedTo(m)
+	if name == "" || !fileops.MayExist(filepath.Join(d.set.Host.Home, name)+"-wal") {
+		return ""
+	}
+	return name
+}
+
+// renamedTo returns the other name that a member's file has in the directory, or "".
+func (d *directory) renamedTo(m *member) string {
 	if !m.replicator.db.HasName() {
 		return ""
 	}
 	root := d.set.Host.Home
 	names, _ := layout.SearchTree(root)
 	for _, name := range names {
-		path := filepath.Join(root, name)
-		if info, err := os.Lstat(path); err == nil && name != m.replicator.name && m.replicator.db.Is(info) && fileops.MayExist(path+"-wal") {
+		if info, err := os.Lstat(filepath.Join(root, name)); err == nil && name != m.replicator.name && m.replicator.db.Is(info) {
 			return name
 		}
 	}
 	return ""
+}
+
+// forgetRenames ends the wait for each new name that the catalog has, or that is no database after all.
+func (d *directory) forgetRenames() {
+	saved := d.catalog.entries()
+	d.update(func() {
+		maps.DeleteFunc(d.renamed, func(_, name string) bool {
+			_, found := findMember(d.members, name)
+			return dbfile.FindEntry(saved, name).Name != "" || !found && d.waiting[name].cause == nil
+		})
+	})
 }
 
 // HasIntactCatalog reports whether a start could restore the databases that were lost, and keep the others.

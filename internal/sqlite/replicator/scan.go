@@ -108,6 +108,7 @@ func (d *directory) scan(ctx context.Context, kind scanKind) (pause time.Duratio
 	if kind != scanRoutine {
 		d.opening.Wait()
 	}
+	d.forgetRenames()
 	d.releaseNames()
 	d.recordSoon()
 	if !isSettled || len(d.waitingFiles()) > 0 || len(d.search.unsure) > 0 {

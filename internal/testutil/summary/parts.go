@@ -125,7 +125,7 @@ var parts = map[string]part{
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
 			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
 		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
-			DatabasePastTheLimit LostTenantCostsTheOthersNothingInAnOutage`)},
+			DatabasePastTheLimit RenamedTenantSurvivesItsPrimary TenantDeletedInAnOutageStaysDeleted LostTenantCostsTheOthersNothingInAnOutage`)},
 		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
 		{"confirmed commits", in("e2e/sqlite", "Sync SyncInADirectory SyncOfAReplacedPrimary")},
 		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
