@@ -26,7 +26,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
-	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
@@ -73,7 +72,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach this one, or a range of ports (default: $HOLDFAST_PEER_ADDRESS, or each of its addresses)")
 	flags.BoolVar(&f.Async, "async", false, "let commits wait for no standby, and take over even if that loses some; give it on every host")
-	flags.StringArrayVar(&f.Patterns, "exclude", nil, "`pattern` of files in a directory that are not replicated, such as cache or '*.log'; repeatable")
+	flags.StringArrayVar(&f.Patterns, "exclude", nil, "leave out a directory's files that match this `pattern`, such as cache, '*.{log,tmp}' or storage/keys, but no database; repeatable")
 	flags.StringVar(&f.notifyFile, "notify", "", command.NotifyFileUsage)
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics and /sync; required unless --listen is on loopback")
 }
@@ -91,9 +90,6 @@ func (f *sqliteFlags) serviceOptions(env command.Env, path, location string) (o 
 		return o, errors.New("--fence-after must be at least 5s, and needs --exec")
 	case f.StopTimeout < 0 || f.StopTimeout > time.Hour:
 		return o, errors.New("--stop-timeout must be between 0 and 1h")
-	}
-	if err := filetree.Exclusions(f.Patterns).Validate(); err != nil {
-		return o, fmt.Errorf("--exclude: %w", err)
 	}
 	f.SecretFiles = []string{f.tokenFile, f.notifyFile, f.identityFile}
 	if f.FenceAfter > 0 { // a renewal of the lease must wait for neither the disk nor a CPU

@@ -204,7 +204,7 @@ func TestFilesFollowTheirDirectory(t *testing.T) {
 	first := a.otherFiles()
 	a.put("cache/x", "excluded")
 	a.put("old/debug.log", "excluded")
-	a.start("replicate", dir(a), s.url, "--exclude", "/cache", "--exclude", "*.log").healthy()
+	a.start("replicate", dir(a), s.url, "--exclude", a.beside("cache").db, "--exclude", "*.{log,part}").healthy()
 	b.start("follow", s.url, dir(b)).healthy().mirrors(first)
 	a.run(0, "", "sync", dir(a))
 	lastCommitBefore := time.Now()
@@ -231,6 +231,7 @@ func TestFilesFollowTheirDirectory(t *testing.T) {
 		t.Error("the standby has warned")
 	}
 	a.run(1, "--exclude", "replicate", dir(a), s.url, "--exclude", "../x")
+	a.run(1, "once for each pattern", "replicate", dir(a), s.url, "--exclude", ".env,*.log")
 }
 
 // Active Storage writes its file after the commit. A failover may then cost a file, but must name it.

@@ -432,23 +432,6 @@ func TestLostEventsAreMadeUpFor(t *testing.T) {
 	s.has(s.mirror(t.TempDir()).Root, "dir/unnoticed", "1")
 }
 
-func TestExclusions(t *testing.T) {
-	e := Exclusions{"*.log", "cache/", "/tmp", "a/b*", Exactly("[x]")}
-	for name, want := range map[string]bool{
-		"x.log": true, "d/x.log": true, "d/cache/x": true, "tmp/x": true, "a/b1/c": true, "[x]": true, ".holdfast/x": true, "app.db-wal": true, "app.db.old-20260101T000000.000": true,
-		"x.logs": false, "d/tmp/x": false, "d/a/b": false, "x": false, "travel-journal": false, ".env": false, "d/photo.modified": false,
-	} {
-		if e.covers(name) != want {
-			t.Errorf("%s: excluded is not %t", name, want)
-		}
-	}
-	for _, pattern := range []string{"", "/", "[", "../x", "./x", "a/**/b"} {
-		if (Exclusions{pattern}).Validate() == nil {
-			t.Errorf("%q is accepted", pattern)
-		}
-	}
-}
-
 func FuzzJournalRow(f *testing.F) {
 	const file = `{"kind":"file","size":1,"parts":[{"object":"AAAA","size":1}]}`
 	for _, name := range []string{"a/b", "../x", "/etc/x", "a/../../x", ".", "", ".holdfast/catalog.db", "app.db-wal", "a//b"} {

@@ -68,8 +68,8 @@ type Memory struct {
 }
 
 // New sends no request, and does not lock the state directory.
-func New(ctx context.Context, path string, access bucket.Options, settings Settings, log *slog.Logger) (*Host, error) {
-	path, err := layout.Resolve(path)
+func New(ctx context.Context, typed string, access bucket.Options, settings Settings, log *slog.Logger) (*Host, error) {
+	path, err := layout.Resolve(typed)
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +83,10 @@ func New(ctx context.Context, path string, access bucket.Options, settings Setti
 	}
 	n := &Host{Settings: settings, Owner: localfile.NewOwner(path, access, r, log), Clock: guard.Clock, tidyNow: routine.NewSignal()}
 	n.Disk, n.MayOffload = LocalDisk{n}, n.Joined.Load
-	n.Exclude, n.ReportOwnFile = n.exclusions(), func(path string) { n.Notices.FoundOwnFile(path) }
+	if n.Exclude, err = n.exclusions(typed); err != nil {
+		return nil, err
+	}
+	n.ReportOwnFile = func(path string) { n.Notices.FoundOwnFile(path) }
 	n.ReportStray = func(path string) { n.Notices.FoundStrayWrite(path) }
 	return n, nil
 }

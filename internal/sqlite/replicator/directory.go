@@ -188,6 +188,9 @@ func (d *directory) moveOn(ctx context.Context, m *member) {
 
 // openMember opens a database, and starts its Litestream.
 func (d *directory) openMember(ctx context.Context, name string) (_ *member, err error) {
+	if d.set.Host.Exclude.Match(name) {
+		d.set.Host.Log.Warn("--exclude does not apply to a database: to leave it out, move it out of the directory", "file", name)
+	}
 	files, entry := d.set.Host.Directory, d.catalog.entry(name)
 	path := files.MemberFile(name).Path
 	switch info, err := os.Lstat(path); {
