@@ -3,34 +3,20 @@ package config
 import (
 	"bytes"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // MaxFileSize is the size limit of a node.yaml or a study, in bytes.
-const MaxFileSize = 1 << 20
+const MaxFileSize = fileops.SmallFileLimit
 
 // ReadFile reads a node.yaml or a study. It stops at MaxFileSize, so a huge
 // file or an endless pipe is refused at once.
-func ReadFile(name string) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, MaxFileSize+1))
-	if err != nil {
-		return nil, err
-	}
-	if len(data) > MaxFileSize {
-		return nil, tooLarge(name)
-	}
-	return data, nil
-}
+func ReadFile(name string) ([]byte, error) { return fileops.ReadLimited(name, MaxFileSize) }
 
 func tooLarge(name string) error {
 	return fmt.Errorf("%s: the file is larger than the limit of 1 MB; check that it is the right file", name)

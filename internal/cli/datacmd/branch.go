@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
 
@@ -145,6 +146,9 @@ func parseListen(listen string, port uint16) (host string, _ int, err error) {
 	return both.Addr().String(), int(both.Port()), nil
 }
 
+// maxScrubSize is the size limit of a --scrub file, in bytes.
+const maxScrubSize = 64 << 20
+
 // readScrubFiles joins the files of one database in their order.
 func readScrubFiles(flags []string) (map[string][]byte, error) {
 	scripts := map[string][]byte{}
@@ -153,7 +157,7 @@ func readScrubFiles(flags []string) (map[string][]byte, error) {
 		if database == "" || file == "" {
 			return nil, fmt.Errorf("--scrub %s: name the database and the file, as in --scrub app=scrub.sql", flag)
 		}
-		text, err := os.ReadFile(file)
+		text, err := fileops.ReadLimited(file, maxScrubSize)
 		if err == nil {
 			text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
 		}

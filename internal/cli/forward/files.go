@@ -17,13 +17,24 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
+
+// maxScriptSize is the size limit of a file for psql -f, which is held in memory on its way to a member.
+const maxScriptSize = 256 << 20
 
 // bringAlong gives c what the command would find on this machine: files, the time zone, a password and a port.
 func (l *line) bringAlong(ctx context.Context, env command.Env, c *clusterdir.Command) error {
+	limit := int64(fileops.SmallFileLimit)
+	if l.path == "psql" {
+		limit = maxScriptSize
+	}
 	for _, flag := range l.inputFlags() {
 		err := l.rewrite(flag, func(file string) (string, error) {
-			data, err := os.ReadFile(file)
+			data, err := fileops.ReadLimited(file, limit)
+			if errors.Is(err, fileops.ErrTooLarge) && l.path == "psql" {
+				return "", fmt.Errorf("%w, or give it on standard input", err)
+			}
 			return c.AddFile(data), err
 		})
 		if err != nil {
@@ -97,7 +108,7 @@ func timeZone(env command.Env, c *clusterdir.Command) string {
 	if !filepath.IsAbs(file) {
 		file = filepath.Join("/usr/share/zoneinfo", file)
 	}
-	if data, err := os.ReadFile(file); err == nil {
+	if data, err := fileops.ReadLimited(file, fileops.SmallFileLimit); err == nil {
 		return c.AddFile(data)
 	}
 	return cmp.Or(name, "UTC")

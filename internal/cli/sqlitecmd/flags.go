@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/link"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -113,7 +114,7 @@ func (f *sqliteFlags) serviceOptions(env command.Env, path, location string) (o 
 		return o, fmt.Errorf("%s: notify.%s: %w", f.notifyFile, problem.Key, *problem)
 	}
 	if f.tokenFile != "" {
-		token, err := os.ReadFile(f.tokenFile)
+		token, err := fileops.ReadLimited(f.tokenFile, fileops.SmallFileLimit)
 		if err != nil {
 			return o, fmt.Errorf("--token-file: %w", err)
 		}

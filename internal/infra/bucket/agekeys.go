@@ -4,11 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // PrivateAgeKey finds a private key in a text that an error might quote.
@@ -19,7 +20,7 @@ func ReadAgeIdentity(path string) ([]byte, error) {
 	if PrivateAgeKey.MatchString(path) {
 		return nil, errors.New("the age identity file was given as a private key: save the key in a file, and give that file's path")
 	}
-	keys, err := os.ReadFile(path)
+	keys, err := fileops.ReadLimited(path, fileops.SmallFileLimit)
 	if err != nil {
 		return nil, fmt.Errorf("read the age identity: %w", err)
 	}

@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"time"
 
@@ -25,6 +24,8 @@ import (
 	"github.com/aws/smithy-go/middleware"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 const (
@@ -47,23 +48,20 @@ func openS3(ctx context.Context, name string, o Options) (*s3Bucket, error) {
 		config.WithSharedConfigProfile(o.Profile),
 	}
 	if o.CAFile != "" {
-		certs, err := os.ReadFile(o.CAFile)
+		certs, err := fileops.ReadLimited(o.CAFile, fileops.SmallFileLimit)
 		if err != nil {
 			return nil, fmt.Errorf("read the S3 CA file: %w", err)
 		}
 		load = append(load, func(l *config.LoadOptions) error { l.CustomCABundle = bytes.NewReader(certs); return nil }) // read by each load
 	}
 	if o.CredentialsFile != "" {
-		if _, err := os.ReadFile(o.CredentialsFile); err != nil { // the SDK would ignore it
-			return nil, fmt.Errorf("read the S3 credentials file: %w", err)
-		}
 		load = append(load, config.WithSharedCredentialsFiles([]string{o.CredentialsFile}),
 			config.WithSharedConfigProfile(cmp.Or(o.Profile, "default")))
 	}
-	creds := &credentials{load: func(ctx context.Context) (aws.Config, error) { return config.LoadDefaultConfig(ctx, load...) }}
+	creds := &credentials{advice: o.credentialsAdvice(), load: func(ctx context.Context) (aws.Config, error) { return o.loadConfig(ctx, load) }}
 	cfg, err := creds.load(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("load the S3 configuration: %w", err)
+		return nil, err
 	}
 	creds.provider, cfg.Credentials = cfg.Credentials, creds
 	return &s3Bucket{name: name, credentials: creds, client: s3.NewFromConfig(cfg, o.configureClient)}, nil

@@ -1,24 +1,62 @@
 package bucket
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/smithy-go"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
+
+// loadConfig runs the SDK's search for settings and credentials.
+func (o Options) loadConfig(ctx context.Context, options []func(*config.LoadOptions) error) (cfg aws.Config, err error) {
+	var text []byte
+	if o.CredentialsFile != "" { // the SDK would ignore an unreadable file, and read an endless one
+		if text, err = fileops.ReadLimited(o.CredentialsFile, fileops.SmallFileLimit); err != nil {
+			return cfg, fmt.Errorf("read the S3 credentials file: %w", err)
+		}
+	}
+	if cfg, err = config.LoadDefaultConfig(ctx, options...); err == nil {
+		return cfg, nil
+	}
+	_, lacksProfile := errors.AsType[config.SharedConfigProfileNotExistError](err)
+	lacksKey := lacksProfile || strings.Contains(err.Error(), "partial credentials") // which has no type
+	switch {
+	case o.CredentialsFile == "" || !lacksKey:
+		return cfg, fmt.Errorf("load the S3 configuration: %w", err)
+	case bytes.HasPrefix(text, []byte("\ufeff")) || !utf8.Valid(text):
+		return cfg, fmt.Errorf("cannot read the S3 credentials in %s: save it as UTF-8 without a byte order mark", o.CredentialsFile)
+	}
+	return cfg, errors.New("no S3 credentials: " + o.credentialsAdvice())
+}
+
+// credentialsAdvice says where the key belongs. It quotes nothing from the file.
+func (o Options) credentialsAdvice() string {
+	if o.CredentialsFile == "" {
+		return "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a credentials file"
+	}
+	return fmt.Sprintf(`%s needs the three lines "[%s]", "aws_access_key_id = ..." and "aws_secret_access_key = ..."`, o.CredentialsFile, cmp.Or(o.Profile, "default"))
+}
 
 // credentials looks for credentials anew after the store has refused them. That renews those of
 // a role, and rereads a file in which the key or the session token was rotated.
 type credentials struct {
-	load func(context.Context) (aws.Config, error)
+	load   func(context.Context) (aws.Config, error)
+	advice string // for when there are none
 
 	mu       sync.Mutex
 	provider aws.CredentialsProvider // nil once they have expired
@@ -45,7 +83,7 @@ func (p *credentials) Retrieve(ctx context.Context) (c aws.Credentials, err erro
 		c, err = provider.Retrieve(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		err = &credentialsError{err}
+		err = &credentialsError{p.advice, err}
 	}
 	return c, err
 }
@@ -125,8 +163,11 @@ func send[T any](ctx context.Context, b *s3Bucket, verb, key string, request fun
 }
 
 // credentialsError says where credentials go when the SDK finds none.
-type credentialsError struct{ cause error }
+type credentialsError struct {
+	advice string
+	cause  error
+}
 
 func (e *credentialsError) Error() string {
-	return fmt.Sprintf("no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a credentials file (%v)", e.cause)
+	return fmt.Sprintf("no S3 credentials: %s (%v)", e.advice, e.cause)
 }

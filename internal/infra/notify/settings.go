@@ -11,13 +11,14 @@ import (
 	"net"
 	"net/mail"
 	"net/url"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Settings is the notify section of node.yaml. Webhook, Ping and the password are secrets.
@@ -230,7 +231,7 @@ func (e Email) password() (string, error) {
 	if e.PasswordFile == "" {
 		return e.Password, nil
 	}
-	text, err := os.ReadFile(e.PasswordFile)
+	text, err := fileops.ReadLimited(e.PasswordFile, fileops.SmallFileLimit)
 	return strings.TrimRight(string(text), "\r\n"), err
 }
 

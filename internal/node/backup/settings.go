@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // settings is one version of the configuration.
@@ -31,7 +32,7 @@ func newSettings(c config.Archive) *settings {
 	s.recipients = fmt.Sprintf("%.4x", sha256.Sum256(fmt.Append(nil, slices.Sorted(slices.Values(c.AgeRecipients)))))
 	s.policy, _ = c.Policy()
 	for _, path := range []string{c.CredentialsFile, c.CAFile} {
-		data, _ := os.ReadFile(path) // opening the archive reports the error
+		data, _ := fileops.ReadLimited(path, fileops.SmallFileLimit) // opening the archive reports the error
 		s.files = append(s.files, sha256.Sum256(data))
 	}
 	return s

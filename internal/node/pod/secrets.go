@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
@@ -54,7 +55,7 @@ func (p *platform) maintainApp(ctx context.Context, agent orchestrator.Control) 
 
 func (p *platform) readApp() (databases.App, error) {
 	app := databases.App{User: p.AppUser, Database: p.AppDatabase, Locale: p.AppLocale, Extensions: p.AppExtensions}
-	text, err := os.ReadFile(p.AppPasswordFile)
+	text, err := fileops.ReadLimited(p.AppPasswordFile, fileops.SmallFileLimit)
 	if err != nil {
 		return app, err
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"strings"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // healthServer serves load balancers and monitoring.
@@ -53,7 +53,7 @@ func ReadToken(c config.HTTP) (string, error) {
 	if c.Token == "" {
 		return "", nil
 	}
-	b, err := os.ReadFile(c.Token)
+	b, err := fileops.ReadLimited(c.Token, fileops.SmallFileLimit)
 	if err != nil {
 		return "", fmt.Errorf("read the HTTP token: %w", err)
 	}

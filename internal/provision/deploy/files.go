@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // file is a file that node.yaml names, such as S3 credentials.
@@ -52,7 +53,7 @@ func (d *Deployment) findFiles(n *node) error {
 			if os.SameFile(info, caKey) {
 				return n.config.At(f.key, fmt.Errorf("%s is the cluster's CA key, which must stay off the hosts", source))
 			}
-			data, err := os.ReadFile(source)
+			data, err := fileops.ReadLimited(source, fileops.SmallFileLimit)
 			if err != nil {
 				return n.config.At(f.key, err)
 			}

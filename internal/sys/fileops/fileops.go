@@ -1,9 +1,10 @@
-// Package fileops has the file operations that package os lacks: durable removal, copying, and resolving
+// Package fileops has the file operations that package os lacks: durable removal, copying, bounded reading, and resolving
 // links to missing files.
 package fileops
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
 // Remove durably removes a file. A missing file is not an error.
@@ -42,6 +44,30 @@ func CheckExists(path string) (bool, error) {
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// SmallFileLimit is the size limit of a file with settings, a key, a token or certificates, in bytes.
+const SmallFileLimit = 1 << 20
+
+// ErrTooLarge is the error of ReadLimited for a file over its limit.
+var ErrTooLarge = errors.New("the file is larger than the limit")
+
+// ReadLimited reads a file that a user has named. It stops after limit bytes, so a huge file or an endless device
+// cannot use up the memory. Each error names the file.
+func ReadLimited(path string, limit int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if err != nil {
+		return nil, err
+	}
+	if int64(len(data)) > limit {
+		return nil, fmt.Errorf("%s: %w of %s; check that it is the right file", path, ErrTooLarge, units.Bytes(limit))
+	}
+	return data, nil
 }
 
 // WritePrivate writes and flushes a file in place, readable only by the agent.

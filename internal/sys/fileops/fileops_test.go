@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -32,5 +33,23 @@ func TestResolveLinksToMissingFiles(t *testing.T) {
 	}
 	if got := ResolveDanglingSymlinks(dir + "/dangling"); got != want {
 		t.Errorf("a link to that file is %s, want %s", got, want)
+	}
+}
+
+func TestReadLimited(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	if _, err := ReadLimited(file, 4); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("a missing file: %v", err)
+	}
+	if err := WritePrivate(file, []byte("text")); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := ReadLimited(file, 4); string(got) != "text" || err != nil {
+		t.Errorf("a file at the limit: %q, %v", got, err)
+	}
+	for _, path := range []string{file, "/dev/zero"} {
+		if _, err := ReadLimited(path, 3); !errors.Is(err, ErrTooLarge) || !strings.Contains(err.Error(), path+": the file is larger than the limit of 3 B") {
+			t.Errorf("%s: %v", path, err)
+		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/lab/place"
 	"github.com/holdfast-db/holdfast/internal/lab/place/ssh"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Name is the value of --place.
@@ -115,7 +116,7 @@ func (p *provider) Preflight(ctx context.Context, needs place.Needs) error {
 	if _, err := exec.LookPath("ssh"); err != nil {
 		return fmt.Errorf("install the OpenSSH client: %w", err)
 	}
-	if _, err := os.ReadFile(cmp.Or(p.config.SSHConfig, os.DevNull)); err != nil {
+	if _, err := fileops.ReadLimited(cmp.Or(p.config.SSHConfig, os.DevNull), fileops.SmallFileLimit); err != nil {
 		return fmt.Errorf("hetzner.ssh_config: %w", err)
 	}
 	_, err := p.plan(ctx, needs)

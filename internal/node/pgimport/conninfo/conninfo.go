@@ -9,13 +9,14 @@ import (
 	"maps"
 	"net"
 	"net/url"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // Info says how to reach a database. It is part of a stored format.
@@ -64,22 +65,25 @@ func Resolve(text string, getenv func(string) string) (info Info, inline bool, e
 	}
 	info = Info{Params: params, Password: params["password"], Files: map[string][]byte{}}
 	delete(params, "password")
+	for _, key := range []string{"sslrootcert", "sslcert", "sslkey"} {
+		if path := params[key]; path != "" && path != "system" {
+			info.Files[key], err = fileops.ReadLimited(path, maxFileSize)
+			if errors.Is(err, fileops.ErrTooLarge) {
+				return Info{}, inline, fmt.Errorf("%s is larger than %d kB: keep only the certificates that this server needs", path, maxFileSize>>10)
+			}
+			if err != nil {
+				return Info{}, inline, fmt.Errorf("read %s: %w", key, err)
+			}
+		}
+	}
 	config, err := pgconn.ParseConfig(Format(params)) // reads the password file and checks the TLS files
 	if err != nil {
 		return Info{}, inline, cmp.Or(errors.Unwrap(err), err)
 	}
 	info.Password = cmp.Or(info.Password, config.Password)
 	delete(params, "passfile")
-	for _, key := range []string{"sslrootcert", "sslcert", "sslkey"} {
-		if path := params[key]; path != "" && path != "system" {
-			if info.Files[key], err = os.ReadFile(path); err != nil {
-				return Info{}, inline, fmt.Errorf("read %s: %w", key, err)
-			}
-			if len(info.Files[key]) > maxFileSize {
-				return Info{}, inline, fmt.Errorf("%s is larger than %d kB: keep only the certificates that this server needs", path, maxFileSize>>10)
-			}
-			delete(params, key)
-		}
+	for key := range info.Files {
+		delete(params, key)
 	}
 	return info, inline, nil
 }
