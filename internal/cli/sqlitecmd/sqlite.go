@@ -348,6 +348,12 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	if s.NeedsBase && !s.Encrypted {
 		fmt.Fprintln(w, "                `litestream restore` fails until a running primary has copied the earlier epoch's files; `holdfast sqlite restore` works")
 	}
+	if s.DatabaseOnly {
+		fmt.Fprintln(w, "Covers          only the database; name its directory to replicate uploads and other files too")
+	}
+	if len(s.Neighbours) > 0 {
+		fmt.Fprintf(w, "Not replicated  %s (written beside it since the primary started)\n", termtext.Clean(strings.Join(s.Neighbours, ", ")))
+	}
 	if s.Kept > 0 {
 		fmt.Fprintf(w, "Kept files      %d in %s, which may hold lost commits\n", s.Kept, replica.KeptDir)
 	}

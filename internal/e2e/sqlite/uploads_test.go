@@ -285,9 +285,25 @@ func TestSingleFileSaysThatItsNeighboursStay(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a, b := s.host().insert("a"), s.host()
-	a.put("uploads/a", "a")
+	a.put("uploads/2027/a", "a")
+	a.put("server.rb", "source code")
 	a.replicate("--exec", "sleep 100").healthy()
+	if out := a.run(0, "only the database", "status", s.url); strings.Contains(string(out), "Not replicated") {
+		t.Errorf("status names files that were merely there:\n%s", out)
+	}
+	a.put("uploads/2027/b", "b")
 	b.follow("--exec", "sleep 100").healthy()
+	var status struct {
+		DatabaseOnly bool     `json:"database_only"`
+		Unreplicated []string `json:"unreplicated_files"`
+	}
+	for deadline := time.Now().Add(time.Minute); len(status.Unreplicated) == 0 && time.Now().Before(deadline); {
+		s.check(json.Unmarshal(a.run(0, "", "status", s.url, "--json"), &status))
+	}
+	if !status.DatabaseOnly || strings.Join(status.Unreplicated, " ") != "uploads/" {
+		t.Errorf("status says %+v", status)
+	}
+	a.run(0, "Not replicated  uploads/", "status", s.url)
 	if out := b.run(0, "Files beside the database are not replicated", "promote", b.db, "--planned"); strings.Contains(string(out), "Nothing was lost") {
 		t.Errorf("promote says:\n%s", out)
 	}

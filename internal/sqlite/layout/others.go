@@ -3,7 +3,6 @@ package layout
 import (
 	"crypto/sha256"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -63,26 +62,3 @@ func PlainMarker(root, name string) string {
 
 // IsPlain reports whether a SQLite file has a PlainMarker.
 func IsPlain(root, name string) bool { return fileops.MayExist(PlainMarker(root, name)) }
-
-// Neighbour returns the name of something beside a single database that is neither its own nor holdfast's, or "".
-func Neighbour(path string) string {
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return ""
-	}
-	defer dir.Close()
-	own := filepath.Base(path)
-	for {
-		names, err := dir.Readdirnames(256)
-		for _, name := range names {
-			kept := KeptName.FindStringSubmatch(name)
-			isOurs := DatabaseOf(name) == own || name == own+StateSuffix || kept != nil && kept[1] == own
-			if !isOurs && name != "lost+found" {
-				return name
-			}
-		}
-		if err != nil {
-			return ""
-		}
-	}
-}

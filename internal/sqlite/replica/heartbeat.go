@@ -49,6 +49,8 @@ type Heartbeat struct {
 	Time    time.Time `json:"time"`
 	State   State     `json:"state"`
 	Alarms  []Alarm   `json:"alarms,omitempty"`
+	// Neighbours are a few names of what was written beside a single database in the owner's run, and is not replicated.
+	Neighbours []string `json:"unreplicated_files,omitempty"`
 
 	Progress
 	Terms

@@ -48,6 +48,9 @@ type Status struct {
 	Notifications []NotifierStatus `json:"notifications,omitempty"` // of the running hosts that have --notify
 
 	Files []FileStatus `json:"files,omitempty"` // of a directory
+
+	DatabaseOnly bool     `json:"database_only"`                // the replica is that of a single file
+	Neighbours   []string `json:"unreplicated_files,omitempty"` // see Heartbeat.Neighbours
 }
 
 // statusLimit is the most that Status downloads unless it is asked to verify everything.
@@ -96,6 +99,7 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 	s := Status{
 		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, NeedsBase: beat.NeedsBase, Encrypted: r.Encrypted(), Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
+		DatabaseOnly: !e.Directory, Neighbours: beat.Neighbours,
 	}
 	if e.Number > 0 {
 		s.State = beat.State

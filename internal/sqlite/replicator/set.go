@@ -93,6 +93,7 @@ type Set struct {
 	needsBase   atomic.Bool
 	urgent      atomic.Int32 // how many callers wait for an upload
 	reconnected atomic.Pointer[time.Time]
+	neighbours  atomic.Pointer[[]string] // see Heartbeat.Neighbours; nil before the first search
 	checks      localChecks
 	rechecks    rechecks
 	closed      *Closed // nil until Close
@@ -126,6 +127,9 @@ func Open(ctx context.Context, c Config) (_ *Set, err error) {
 	watching, stop := context.WithCancel(context.Background())
 	s.stopWatcher = stop
 	go s.watcher.run(watching, c.Host.FilePoll/2)
+	if s.directory == nil {
+		go s.watchNeighbours(watching)
+	}
 	return s, nil
 }
 
@@ -299,6 +303,9 @@ func (s *Set) Describe(beat *replica.Heartbeat) {
 	root := s.root.stream.Load()
 	root.update(func() { beat.Checkpoint = root.local.checkpointed })
 	beat.Revision, beat.Verified, beat.Streams = s.root.db.Revision(), root.verified(), s.directory.describe()
+	if names := s.neighbours.Load(); names != nil {
+		beat.Neighbours = *names
+	}
 }
 
 // noteActivity follows the first change to a sleeping database.
