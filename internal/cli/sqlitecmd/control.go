@@ -27,7 +27,7 @@ func newSQLiteReloadCmd(env command.Env) *cobra.Command {
 and the restart needs no bucket. "systemctl reload" runs this command. On a standby it does nothing.
 
 It returns when the application has answered --health-url, or has run for a second. Otherwise the exit code is 2.`,
-		Example: `  holdfast sqlite reload app.db`,
+		Example: `  holdfast sqlite reload storage/`,
 		Args:    command.WantArgs(0, 1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			var path string
@@ -72,7 +72,7 @@ Run it after a commit and before you confirm that commit to anybody. An applicat
 
 The exit code is 0 only if every earlier commit is safe. It is 4 if this host is not the primary, and 2 after the timeout.
 A failure does not undo the commits: they may still reach the bucket.`,
-		Example: `  sqlite3 app.db "INSERT INTO payments VALUES (17, 4200)" && holdfast sqlite sync app.db`,
+		Example: `  sqlite3 storage/app.db "INSERT INTO payments VALUES (17, 4200)" && holdfast sqlite sync storage/`,
 		Args:    command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if timeout <= 0 || timeout > sqlite.MaxSyncTimeout {

@@ -25,7 +25,7 @@ func newSQLiteExecCmd(env command.Env) *cobra.Command {
 On any other host, do nothing and exit with 0, so that every host can have the same cron job.
 
 The exit code is that of COMMAND. If the host stops being the primary meanwhile, COMMAND is stopped and the exit code is 4.`,
-		Example: `  holdfast sqlite exec app.db -- ./send-invoices
+		Example: `  holdfast sqlite exec storage/ -- ./send-invoices
   holdfast sqlite exec storage/ -- bin/rails console`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() != 1 || len(args) < 2 {

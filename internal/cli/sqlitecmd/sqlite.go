@@ -36,10 +36,10 @@ func newSQLiteCmd(env command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sqlite",
 		Short: "Replicate SQLite with Litestream, with alarms, standbys and failover",
-		Long: `Replicate a SQLite database to a bucket, keep standbys, and promote them. Litestream is built in.
-DB is a database file, or a directory whose databases are replicated together.
+		Long: `Replicate SQLite databases to a bucket, keep standbys, and promote them. Litestream is built in.
+DB is a directory, whose databases and other files are replicated together, or a single database file.
 URL is s3://bucket/prefix or file:///path, one per DB.`,
-		Example: "  holdfast sqlite replicate app.db s3://backups/app --exec ./server\n  holdfast sqlite status s3://backups/app",
+		Example: "  holdfast sqlite replicate storage/ s3://backups/app --exec ./server\n  holdfast sqlite status s3://backups/app",
 
 		SuggestionsMinimumDistance: 2,
 	}
@@ -56,8 +56,8 @@ func newSQLiteRunCmd(env command.Env) *cobra.Command {
 		Long: `Run the same command on every host, first on the one that has the database. One becomes the primary and starts --exec.
 Each commit returns once a standby has flushed it, and that standby takes over when the primary dies.
 The hosts connect to each other's TCP port 7482, or to --listen if that is not on loopback.`,
-		Example: `  holdfast sqlite run app.db s3://backups/app --exec ./server
-  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"`,
+		Example: `  holdfast sqlite run storage/ s3://backups/shop --exec "bin/rails server"
+  holdfast sqlite run app.db s3://backups/app --exec ./server`,
 		Args: command.WantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.TrimSpace(f.Exec) == "" || f.FenceAfter == 0 {
@@ -107,7 +107,7 @@ func newSQLiteReplicateCmd(env command.Env) *cobra.Command {
 A plain Litestream replica at URL is adopted. A stale file or a second primary is refused.
 When another host is promoted, holdfast stops the application, seals DB and exits with code 4.
 If that promotion fails, it starts the application again.`,
-		Example: `  holdfast sqlite replicate app.db s3://backups/app --exec ./server`,
+		Example: `  holdfast sqlite replicate storage/ s3://backups/app --exec ./server`,
 		Args:    command.WantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o, err := f.serviceOptions(env, args[0], args[1])
@@ -130,7 +130,7 @@ func newSQLiteFollowCmd(env command.Env) *cobra.Command {
 		Short: "Keep a readable standby",
 		Long: `Restore DB from URL and keep it up to date. DB is sealed, so it refuses writes. Read it with a busy timeout.
 After "holdfast sqlite promote DB" this command runs the primary and starts --exec, also when restarted.`,
-		Example: `  holdfast sqlite follow s3://backups/app app.db --exec ./server`,
+		Example: `  holdfast sqlite follow s3://backups/app storage/ --exec ./server`,
 		Args:    command.WantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o, err := f.serviceOptions(env, args[1], args[0])
@@ -158,8 +158,8 @@ If commits may be lost, or the old primary may go on acknowledging them, it says
 
 The running "holdfast sqlite follow" becomes the primary, with its own flags. If none is running,
 this command stays in the foreground as the primary, and takes the flags of "replicate".`,
-		Example: `  holdfast sqlite promote app.db
-  holdfast sqlite promote app.db --planned`,
+		Example: `  holdfast sqlite promote storage/
+  holdfast sqlite promote storage/ --planned`,
 		Args: command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if request.ApplyLog && !request.AllowDataLoss {
@@ -245,7 +245,7 @@ func newSQLiteRestoreCmd(env command.Env) *cobra.Command {
 		Short: "Restore a database to a new file",
 		Long: `Restore the latest state, or the last one before a time in any epoch, and check it. DB must not exist,
 or be a directory without databases if URL holds a directory. Its other files come back too.`,
-		Example: `  holdfast sqlite restore s3://backups/app copy.db
+		Example: `  holdfast sqlite restore s3://backups/shop copy/
   holdfast sqlite restore s3://backups/app copy.db --to-time "10 minutes ago"`,
 		Args: command.WantArgs(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
