@@ -73,7 +73,7 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach this one, or a range of ports (default: $HOLDFAST_PEER_ADDRESS, or each of its addresses)")
 	flags.BoolVar(&f.Async, "async", false, "let commits wait for no standby, and take over even if that loses some; give it on every host")
-	flags.StringArrayVar(&f.Patterns, "exclude", nil, "leave out a directory's files that match this `pattern`, such as cache, '*.{log,tmp}' or storage/keys, but no database; repeatable")
+	flags.StringArrayVar(&f.Patterns, "exclude", nil, "`pattern` of files to leave out, such as cache, storage/keys or '*.{log,tmp}', but no database; repeatable")
 	flags.StringVar(&f.notifyFile, "notify", "", command.NotifyFileUsage)
 	flags.StringVar(&f.tokenFile, "token-file", "", "`file` with the bearer token for /metrics and /sync; required unless --listen is on loopback")
 }
