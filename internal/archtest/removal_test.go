@@ -28,7 +28,7 @@ var mayRemoveTrees = map[string]struct {
 	"sqlite/localfile":         {4, "its scratch directories, and a copy of the state that an application has restored"},
 	"sqlite/statedir":          {5, "the state beside a database, and the staged files of an epoch"},
 
-	"sqlite/filetree":                {1, "downloads that were interrupted"},
+	"sqlite/filetree":                {2, "downloads that were interrupted"},
 	"node/instance/rebuild":          {4, "credentials of tools, and the WAL of a directory that is being repaired"},
 	"node/instance/localwal":         {1, "the oldest saved WAL"},
 	"node/instance/catchup":          {3, "spooled WAL"},

@@ -36,6 +36,7 @@ func (l *loop) lead(ctx context.Context) role.Outcome {
 		return role.Fail(err)
 	}
 	verdict := plan.Admit(e)
+	h.Lost = e.Beat.Lost
 	if o := l.refuseStranger(verdict, e, history); o.Event != role.Done {
 		if o.Event == role.Superseded && h.Dir.Role == replica.RolePrimary && history.Current.Node != h.Dir.Node {
 			h.Yield(false)

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
 	"github.com/holdfast-db/holdfast/internal/sqlite/host"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sqlite/role"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
@@ -41,9 +42,9 @@ type Options struct {
 	Started       func() // called once other programs may use the file; optional
 
 	policy    role.Policy
-	promotion *stoppedPromotion // the first step, if there is one
-	replaced  bool              // the application has just replaced its databases
-	inherited statedir.State    // of a state directory that was deleted
+	promotion *stoppedPromotion      // the first step, if there is one
+	replaced  *localfile.Replacement // that is to be adopted
+	inherited statedir.State         // of a state directory that was deleted
 }
 
 func (o *Options) follows() bool { return o.policy != role.Replicate }
@@ -122,11 +123,12 @@ func (n *node) prepareStart(ctx context.Context) error {
 
 // prepareRestart sets the options of the next start.
 func (n *node) prepareRestart(ctx context.Context, cause role.Event, next *Options) error {
-	next.inherited, next.promotion, next.replaced = n.host.Dir.State, nil, cause == role.Replaced
-	next.Force = next.replaced                // otherwise it was meant for the files of the first start
+	next.inherited, next.promotion, next.replaced = n.host.Dir.State, nil, nil
+	next.Force = cause == role.Replaced       // otherwise it was meant for the files of the first start
 	next.inherited.Lone = statedir.Solitude{} // Litestream's local files may be gone
 	switch cause {
 	case role.Replaced:
+		next.replaced = n.host.Replacement
 		return n.host.RemoveRestoredState()
 	case role.StateCopied:
 		next.inherited.Node = rand.Text()
@@ -153,7 +155,7 @@ func runLocked(ctx context.Context, o Options, roles func(*node) error) (err err
 	if err != nil {
 		return err
 	}
-	n.host.AdoptsReplacement = o.replaced
+	n.host.Replacement = o.replaced
 	if err := n.checkGuard(); err != nil {
 		return err
 	}

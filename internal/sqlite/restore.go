@@ -54,6 +54,9 @@ func restore(ctx context.Context, o Options, at time.Time) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
+	if beat, err := n.host.Replica.Heartbeat(ctx, &replica.Epoch{Number: p.Epoch}); err == nil { // a plain replica has none
+		n.host.Lost = beat.Lost
+	}
 	r := Restored{Path: n.host.Shown, Position: p.Position, Time: p.Time(), Bytes: p.Size()}
 	r.Files, r.Others, err = n.host.RestoreNew(ctx, p, at)
 	if n.host.Directory != nil {

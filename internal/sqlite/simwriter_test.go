@@ -175,7 +175,7 @@ func (w *simWriter) Start(time.Duration) (func() error, error) {
 }
 
 // Secure waits until an upload counts that has every commit so far.
-func (w *simWriter) Secure(ctx context.Context) error {
+func (w *simWriter) Secure(ctx context.Context, _ bool) error {
 	var head *commit
 	w.do(func() { head = w.db.head })
 	w.uploadNow.Send()

@@ -266,6 +266,9 @@ or be a directory without databases if URL holds a directory. Its other files co
 				if r.Others.Files > 0 {
 					fmt.Fprintf(w, "  %d other files: %s\n", r.Others.Files, units.Bytes(r.Others.Bytes))
 				}
+				for _, name := range r.Others.Late {
+					fmt.Fprintf(w, "This state lacks %s, which was still on its way to the bucket.\n", termtext.Clean(name))
+				}
 				for _, path := range r.Others.Kept {
 					fmt.Fprintf(w, "A file that was in the way is now %s.\n", termtext.Clean(path))
 				}
@@ -357,8 +360,24 @@ func printSQLiteStatus(w io.Writer, s replica.Status) {
 	if s.Kept > 0 {
 		fmt.Fprintf(w, "Kept files      %d in %s, which may hold lost commits\n", s.Kept, replica.KeptDir)
 	}
+	printUnprotectedFiles(w, s.OtherFiles)
 	printSQLiteNotifications(w, s)
 	printSQLiteHosts(w, s)
+}
+
+func printUnprotectedFiles(w io.Writer, files replica.UnprotectedFiles) {
+	for _, name := range files.Names {
+		fmt.Fprintf(w, "On its way      %s, which a failover would lack\n", termtext.Clean(name))
+	}
+	if more := files.Late - len(files.Names); more > 0 {
+		fmt.Fprintf(w, "                and %d more\n", more)
+	}
+	for _, name := range files.Lacking {
+		fmt.Fprintf(w, "Missing         %s, until the former primary has returned it; keep that host\n", termtext.Clean(name))
+	}
+	for _, name := range files.Restless {
+		fmt.Fprintf(w, "Not copied      %s changes too fast, and delays the deletions in its folder; --exclude leaves it out\n", termtext.Clean(name))
+	}
 }
 
 func printSQLiteNotifications(w io.Writer, s replica.Status) {

@@ -133,8 +133,13 @@ func (s *Notifications) FoundSuccessor(e *replica.Epoch) {
 }
 
 // AdoptedReplacement tells that an epoch begins with a database that the application has put in place.
-func (s *Notifications) AdoptedReplacement(epoch uint64) {
-	s.update(func() { s.notifier.Tell(replacement(s.Dir.Owner.Host, epoch), true) })
+func (s *Notifications) AdoptedReplacement(epoch uint64, wayBack string) {
+	s.update(func() { s.notifier.Tell(replacement(s.Dir.Owner.Host, epoch, wayBack), true) })
+}
+
+// RefusedReplacement tells of a file that has taken the place of a database, and does not become the newest state.
+func (s *Notifications) RefusedReplacement(path string, cause error) {
+	s.update(func() { s.notifier.Tell(refusedReplacement(s.Dir.Owner.Host, path, cause, time.Now()), true) })
 }
 
 // FoundOwnFile tells of a file beside the databases that only this host has.

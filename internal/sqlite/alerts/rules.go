@@ -127,10 +127,17 @@ func interruption(host string, i Interruption) notify.Fault {
 	return f
 }
 
-func replacement(host string, epoch uint64) notify.Fault {
-	f := notify.NewFault(alarm.SQLitePrimaryChanged, host, "", fmt.Sprintf("the application on %s has replaced its database, as its own restore does, and epoch %d begins with the new one", host, epoch))
+func replacement(host string, epoch uint64, wayBack string) notify.Fault {
+	f := notify.NewFault(alarm.SQLitePrimaryChanged, host, "", fmt.Sprintf("a program on %s has replaced the database, as an application's own restore does, and epoch %d begins with the new one", host, epoch))
 	f.Key, f.Event, f.Severity = fmt.Sprint(f.Kind, "/", epoch), true, alarm.Warning
-	f.Meaning, f.Action = "The earlier commits are no longer in the application's database.", "If nobody planned this, `holdfast sqlite restore --to-time` brings the old state back."
+	f.Meaning, f.Action = "The earlier commits are no longer in the application's database.", "If nobody planned this, "+wayBack
+	return f
+}
+
+func refusedReplacement(host, path string, cause error, at time.Time) notify.Fault {
+	f := notify.NewFault(alarm.SQLitePrimaryChanged, host, "", fmt.Sprintf("a program on %s has replaced %s, but the new file cannot be used: %v", host, path, cause))
+	f.Key, f.Event, f.Severity = fmt.Sprint(f.Kind, "/refused/", at.Unix()), true, alarm.Warning
+	f.Meaning, f.Action = "The replicated database stays the newest state, and the new file is kept.", "If this was a restore, stop holdfast and roll the database back."
 	return f
 }
 

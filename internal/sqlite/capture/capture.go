@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/bypass"
-	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/filetree"
@@ -22,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sqlite/shipping"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // reviewPeriod is the time between two looks for databases that have come or gone.
@@ -165,7 +165,7 @@ func (c *Files) beginFeed(s *shipping.Session) error {
 	if c.Tree == nil || c.feedOf(s) != nil {
 		return nil
 	}
-	feed, err := c.Tree.NewFeed(s.Append)
+	feed, err := c.Tree.NewFeed(s)
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (c *Files) Settled(s *shipping.Session) (sequence uint64, ok bool) {
 			sequence = min(sequence, state.unsettled-1)
 		}
 	}
-	return sequence, true
+	return min(sequence, c.feedOf(s).Covered()), true
 }
 
 // Flush implements shipping.Source.
@@ -251,12 +251,10 @@ func (c *Files) Record(s *shipping.Session, w gate.Write) shipping.Ticket {
 	var f *file
 	c.update(func() { f = c.byWAL[w.File] })
 	switch {
-	case w.Move == nil && w.Problem == "" && f == nil:
+	case w.Problem == "" && f == nil:
 		return c.recordUnknown(s, w)
 	case s == nil:
 		return shipping.Ticket{}
-	case w.Move != nil:
-		return c.announce(s, w.Move.To)
 	case w.Problem != "":
 		return unprotect(s, errors.New(w.Problem))
 	}
@@ -281,17 +279,6 @@ func (c *Files) recordUnknown(s *shipping.Session, w gate.Write) shipping.Ticket
 	return shipping.Ticket{}
 }
 
-// announce lets the application write a file only once the standby knows of it. If the contents do not follow, the next primary can then say so.
-func (c *Files) announce(s *shipping.Session, path string) shipping.Ticket {
-	name, isReplicated := c.Tree.NameOf(path)
-	if !isReplicated || c.feedOf(s) == nil {
-		return shipping.Ticket{}
-	}
-	c.Tree.CatchUp()                                      // a new directory must be watched before the file appears in it
-	sequence, _ := s.Append(commitlog.Announcement(name)) // the session may have ended
-	return shipping.Ticket{Sequence: sequence}
-}
-
 // uncoveredCommit lets a write continue only once the bucket no longer calls the standby current.
 var uncoveredCommit = shipping.Ticket{Sequence: failover.Uncovered}
 
@@ -309,12 +296,32 @@ func (c *Files) recordFirstPage(s *shipping.Session, w gate.Write, name string) 
 	var isShipped bool
 	c.update(func() { isShipped = c.byName[name] != nil })
 	switch {
-	case !isDatabase, inWALMode && (pages <= 1 || isShipped), c.Tree != nil && c.IsBackupWrite(name, w.Data):
+	case !isDatabase, inWALMode && (pages <= 1 || isShipped), c.Tree != nil && c.IsBackupWrite(name, w.Data), isRestore(c.Member(name), w):
 		return shipping.Ticket{}
 	}
 	c.awaitMember(s, name)
 	s.Break(fmt.Errorf("the new database %s is not in WAL mode yet", name))
 	return uncoveredCommit
+}
+
+// isRestore reports whether a first page is that of a backup, which a program writes to the path of a lost database.
+func isRestore(lost *dbfile.DB, w gate.Write) bool {
+	return lost != nil && dbfile.BeginsBackup(w.Data, nil)
+}
+
+// AwaitIntact holds a commit while another file has taken the place of its database, until the primary has let that one go or ctx ends.
+// The commit might mix the two, or fill the empty file that an application makes of a deleted database.
+func (c *Files) AwaitIntact(ctx context.Context, w gate.Write) {
+	path, isWAL := strings.CutSuffix(strings.TrimSuffix(w.Path, " (deleted)"), "-wal")
+	name, ours := c.nameOf(path, false)
+	if _, _, isFirstPage := dbfile.FirstPage(w.Data); !ours || !isWAL && !isFirstPage {
+		return
+	}
+	for db := c.Member(name); db != nil && db.HasSuccessor(); db = c.Member(name) {
+		if !isWAL && isRestore(db, w) || !wait.Sleep(ctx, reviewPeriod/10) {
+			return
+		}
+	}
 }
 
 func isLost(db *dbfile.DB) bool {

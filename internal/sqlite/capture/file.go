@@ -255,7 +255,7 @@ func (f *file) Finish(c dbfile.Change) (err error) {
 		return dbfile.ErrReplaced
 	}
 	if f.origin != dbfile.Start {
-		if err := f.files.feedOf(f.session).Await(f.session.BucketAnswers); err != nil {
+		if err := f.files.feedOf(f.session).Await(); err != nil {
 			return err
 		}
 	}

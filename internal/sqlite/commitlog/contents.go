@@ -25,6 +25,7 @@ type Contents struct {
 type entry struct {
 	Header
 	file    string
+	size    int // of its data
 	format  format
 	encoded *io.SectionReader
 }
@@ -112,7 +113,7 @@ func scanSegment(f io.ReaderAt, id string) (run []entry, err error) {
 		if len(run) > 0 && r.Sequence != run[len(run)-1].Sequence+1 {
 			return run, nil
 		}
-		run = append(run, entry{r.Header, r.File, format, io.NewSectionReader(f, offset, size)})
+		run = append(run, entry{r.Header, r.File, len(r.Data), format, io.NewSectionReader(f, offset, size)})
 		offset += size
 	}
 }

@@ -57,11 +57,15 @@ type Header struct {
 	Named   bool  // or at least as the one that renews the lease; a File record has only its name
 	Reading bool  // a ping says that the primary still sends each commit
 
+	Transfer  uint64 // tells the File records of different changes apart
+	Describes bool   // a File record has a version in place of contents
+	More      bool   // that counts only together with the next one
+
 	Bypassed int64 // when the primary last found a program's commit that had not waited, in Unix nanoseconds; 0 if never
 }
 
 // IsPart reports whether the change continues in a later record.
-func (h Header) IsPart() bool { return !h.Last && (h.Kind == Pages || h.Kind == File) }
+func (h Header) IsPart() bool { return (!h.Last || h.More) && (h.Kind == Pages || h.Kind == File) }
 
 // Record is one step of the stream.
 type Record struct {

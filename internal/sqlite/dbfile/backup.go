@@ -5,9 +5,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"syscall"
-
-	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 )
 
 // Counters are the fields of a header that tell an ordinary commit from a backup that has replaced every page.
@@ -60,6 +57,18 @@ func HasOrdinaryCommit(path string) bool {
 	}
 }
 
+// IsJournal reports whether a file begins as a rollback journal does, which has zeros there until it is flushed.
+func IsJournal(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	var magic [8]byte
+	_, err = io.ReadFull(f, magic[:])
+	return err == nil && (magic == [8]byte{} || magic == [8]byte{0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7})
+}
+
 // BeginsBackup reports whether page, as the first page of an empty file, is that of a backup of one of the databases.
 func BeginsBackup(page []byte, databases []*DB) bool {
 	const interiorPage = 5
@@ -96,18 +105,4 @@ func (d *DB) RemoveJournals() {
 		_ = os.Remove(d.path + "-wal") // otherwise the check of the new file fails
 		_ = os.Remove(d.path + "-shm")
 	}
-}
-
-// Vacate puts an empty file at the path, for a program that is about to overwrite the database.
-// No connection to the old file can then checkpoint into the new one.
-func (d *DB) Vacate() error {
-	if !isAt(d.file, d.path) {
-		return nil
-	}
-	owner := d.file.Sys().(*syscall.Stat_t)
-	var options atomicfile.Options
-	if os.Geteuid() == 0 {
-		options.Owner = &atomicfile.Owner{UID: int(owner.Uid), GID: int(owner.Gid)}
-	}
-	return options.Write(d.path, nil, d.file.Mode().Perm())
 }

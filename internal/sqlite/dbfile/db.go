@@ -55,10 +55,12 @@ type DB struct {
 	schema   atomic.Uint32    // the schema cookie when those were read
 	held     atomic.Bool      // see SetHeld
 
-	indexMu sync.Mutex
-	index   *os.File // the -shm file
-	main    *os.File
-	log     os.FileInfo // of the -wal file
+	indexMu   sync.Mutex
+	index     *os.File // the -shm file
+	main      *os.File
+	wal       *os.File
+	log       os.FileInfo // of that
+	successor *os.File    // see Detach
 
 	watchMu     sync.Mutex
 	first       checkpointState
@@ -116,6 +118,18 @@ func (d *DB) configure(ctx context.Context) (err error) {
 
 // Close closes the connection. It may be called again.
 func (d *DB) Close() {
+	d.closeConnection()
+	for _, f := range []*os.File{d.index, d.main, d.wal, d.successor} {
+		_ = f.Close()
+	}
+}
+
+// closeConnection moves no commit into a file that was overwritten.
+func (d *DB) closeConnection() {
+	if d.Overwritten() {
+		_ = shareFile(d.main)                                     // otherwise another program has a lock, which does the same
+		defer lock(d.main, unix.F_UNLCK, sharedFirst, sharedSize) //nolint:errcheck // the file's close does that too
+	}
 	if d.conn != nil {
 		_ = d.conn.Raw(func(c any) error {
 			c.(sqlite.HookRegisterer).RegisterCommitHook(nil) // the driver would keep it for ever
@@ -125,8 +139,6 @@ func (d *DB) Close() {
 	}
 	_ = d.pool.Close()
 	d.resets.Close()
-	_ = d.index.Close()
-	_ = d.main.Close()
 }
 
 // Checkpoint moves the WAL's commits into the file if no other program has it open. The WAL stays.

@@ -79,7 +79,10 @@ func (d *DB) checkInPlace() (err error) {
 		}
 	}
 	if d.log == nil {
-		if d.log, err = os.Stat(d.path + "-wal"); err != nil {
+		if d.wal, err = os.Open(d.path + "-wal"); err != nil {
+			return err
+		}
+		if d.log, err = d.wal.Stat(); err != nil {
 			return err
 		}
 	}

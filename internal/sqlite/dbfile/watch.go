@@ -59,7 +59,8 @@ func (d *DB) CheckOverwritten() {
 		return
 	}
 	d.last = (fingerprint{state, info, sum.Sum32()})
-	if last.info != nil && state == last.state && (last.sum != d.last.sum || last.info.Size() != info.Size()) {
+	hasCheckpointed := last.info == nil || state != last.state
+	if hasCheckpointed && d.lacksCheckpoint(state) || !hasCheckpointed && (last.sum != d.last.sum || last.info.Size() != info.Size()) {
 		d.overwritten.Store(true)
 	}
 }

@@ -70,9 +70,9 @@ func (p Promotion) FileLoss() string {
 	const mostNamed = 10
 	switch n := len(p.MissingFiles); {
 	case n > mostNamed:
-		return fmt.Sprintf("%d files may be missing or incomplete, such as %q. The log names each, and %s keeps its copies.", n, p.MissingFiles[:mostNamed], p.OldHost)
+		return fmt.Sprintf("%d files are missing or out of date, such as %q. The log names each. Those that were whole come back when %s returns.", n, p.MissingFiles[:mostNamed], p.OldHost)
 	case n > 0:
-		return fmt.Sprintf("These files may be missing or incomplete, and %s keeps its copies: %q.", p.OldHost, p.MissingFiles)
+		return fmt.Sprintf("These files are missing or out of date: %q. Those that were whole come back when %s returns.", p.MissingFiles, p.OldHost)
 	case p.FilesKept:
 		return ""
 	case !p.Directory:

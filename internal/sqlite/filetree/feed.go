@@ -4,160 +4,133 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
-	"os"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 const (
-	// commitPatience is how long a commit waits for files. Other writers wait meanwhile, usually for at most 5 s.
-	commitPatience = 3 * time.Second
-	// maxStreamed is the most that the stream carries of one change. More reaches the standby through the bucket.
-	maxStreamed = 256 << 20
-	// Beyond this size, only the edges show whether a file that has grown still has its earlier contents.
-	maxCompared = 64 << 20
+	// commitPatience leaves a commit the time to record the files that it does not wait for, within 250 ms.
+	commitPatience = 230 * time.Millisecond
+	// mostAnnounced bounds that time.
+	mostAnnounced = 1000
+	// maxRecord bounds what one file's record can put ahead of a commit.
+	maxRecord = 16 << 10
 )
+
+var feedPace = pace{spacing: 2 * time.Millisecond, patience: 210 * time.Millisecond, open: reviewPeriod}
 
 // ErrStarting means that the first scan has not ended.
 var ErrStarting = errors.New("the directory is still being scanned")
 
-// streamed ends the records of one change. They hold the file's bytes from Offset on.
+// streamed ends the records of one change. They hold the file's bytes from Offset on, unless its parts name objects in the bucket.
 type streamed struct {
 	Version
 	Offset    int64  `json:"offset,omitempty"`
 	BaseEdges uint32 `json:"base_edges,omitempty"` // of the bytes before Offset
 }
 
-// Feed sends the changes from some moment on to a standby's commit log. Tracker.mu guards its fields.
+// Stream is the way to a standby's commit log.
+type Stream interface {
+	// Append returns the sequence number of a record.
+	Append(*commitlog.Record) (uint64, error)
+	// AppendBehind lets commits overtake the record, and those of small files overtake those of large ones.
+	AppendBehind(r *commitlog.Record, isSmall bool) (uint64, error)
+	// Sent returns the last sequence number.
+	Sent() uint64
+}
+
+// Feed sends the changes to a standby's commit log. Tracker.mu guards its fields.
 type Feed struct {
 	tracker *Tracker
-	send    func(*commitlog.Record) (uint64, error)
-	sendNow routine.Signal
+	stream  Stream
+	sink    *sink
 
-	queue        []fedPath
-	queued       map[string]bool
-	added, ended uint64
-	progress     chan struct{}    // is closed and replaced
-	bases        map[string]*base // of the paths that have changed
-	err          error
+	versions  map[string]*Version // of the paths that have changed; nil if nothing was there
+	shipments []shipment          // that the bucket may lack, in order
+	transfers uint64
+	next      uint64 // no later than the next record; only Run uses it
+	givenUp   uint64 // no commit waits for the events up to this one again
+	err       error
 }
 
-type fedPath struct {
-	name   string
-	isOpen bool // only its name is sent
+// shipment is a change that counts in the log.
+type shipment struct {
+	name          string
+	event, record uint64 // its last and its first
 }
 
-// base is what the standby has of a file, in its log or in the bucket. Its version is nil if that is no regular file.
-type base struct {
-	*Version
-	appends int
-}
-
-// NewFeed replaces any earlier feed. The bucket gets the changes before it. The caller must call Run.
-func (t *Tracker) NewFeed(send func(*commitlog.Record) (uint64, error)) (*Feed, error) {
+// NewFeed replaces any earlier feed. It begins with the changes that the journal lacks. The caller must call Run.
+func (t *Tracker) NewFeed(stream Stream) (*Feed, error) {
 	if !t.hasStarted() {
 		return nil, ErrStarting
 	}
-	f := &Feed{tracker: t, send: send, sendNow: routine.NewSignal(), queued: map[string]bool{}, progress: make(chan struct{}), bases: map[string]*base{}}
-	t.update(func() { t.feed = f })
+	f := &Feed{tracker: t, stream: stream, versions: map[string]*Version{}, next: stream.Sent() + 1}
+	f.sink = newSink(t, f, feedPace)
+	t.update(func() {
+		t.feed = f
+		t.events++
+		for name, c := range t.uploads.dirty {
+			if !c.isBacklog {
+				f.note(name, placed)
+			}
+		}
+		for _, it := range t.uploads.queue {
+			if it.first > 0 {
+				f.note(it.Name, placed)
+			}
+		}
+	})
 	return f, nil
 }
 
-// noteBase precedes any upload of the change, which the standby may not get in time.
-func (f *Feed) noteBase(name string) {
-	if v := f.tracker.journal.current(name); f.bases[name] == nil && v.isRegular() {
-		f.bases[name] = &base{v, f.tracker.appends[name]}
+// note precedes any upload of the change, which the standby may not get in time. f may be nil.
+func (f *Feed) note(name string, e event) {
+	if f == nil {
+		return
 	}
-}
-
-// forget drops the base of a path at which neither the standby nor the journal has a file. f may be nil.
-func (f *Feed) forget(name string) {
-	if f != nil && f.bases[name] != nil && f.bases[name].Version == nil && !f.tracker.journal.current(name).isRegular() {
-		delete(f.bases, name)
+	if _, known := f.versions[name]; !known {
+		f.versions[name] = f.tracker.journal.current(name)
 	}
-}
-
-// add queues a path that has changed. f may be nil.
-func (f *Feed) add(name string) {
-	if f != nil && !f.queued[name] {
-		f.queued[name] = true
-		f.push(fedPath{name: name})
-	}
-}
-
-// announce queues the name of a file that is being written, so that the next primary can tell if it lacks that. f may be nil.
-func (f *Feed) announce(name string) {
-	if f != nil {
-		f.push(fedPath{name, true})
-	}
-}
-
-func (f *Feed) push(p fedPath) {
-	f.noteBase(p.name)
-	f.queue = append(f.queue, p)
-	f.added++
-	f.sendNow.Send()
+	f.sink.note(name, e)
 }
 
 // Run sends the changes until ctx ends, or until one cannot be sent.
-func (f *Feed) Run(ctx context.Context) (err error) {
+func (f *Feed) Run(ctx context.Context) error {
 	t := f.tracker
-	defer t.update(func() {
+	err := f.sink.run(ctx)
+	t.update(func() {
 		f.err = errors.Join(err, ctx.Err())
-		close(f.progress)
+		close(f.sink.progress)
 		if t.feed == f {
 			t.feed = nil
 		}
 	})
-	for f.sendNow.Await(ctx, time.Hour) {
-		for p, found := f.pop(); found; p, found = f.pop() {
-			if err := f.sendPath(p); err != nil {
-				return err
-			}
-			t.update(func() {
-				f.ended++
-				close(f.progress)
-				f.progress = make(chan struct{})
-			})
-		}
-	}
-	return nil
+	return err
 }
 
-func (f *Feed) pop() (p fedPath, found bool) {
-	f.tracker.update(func() {
-		if found = len(f.queue) > 0; !found {
-			return
-		}
-		p, f.queue = f.queue[0], f.queue[1:]
-		if !p.isOpen {
-			delete(f.queued, p.name)
-		}
-	})
-	return p, found
-}
-
-// Await returns once every file that has been closed is in the stream. If it fails, the standby may lack one. f may be nil.
-// It gives up on slow files only if bucketAnswers. Otherwise the standby cannot be given up, and every commit would wait for the bucket.
-func (f *Feed) Await(bucketAnswers func() bool) error {
+// Await returns once every file that has been closed is in the stream, or is named there as one that is on its way. f may be nil.
+func (f *Feed) Await() error {
 	if f == nil {
 		return nil
 	}
+	t, s := f.tracker, f.sink
 	var target uint64
-	f.tracker.update(func() {
-		f.tracker.catchUp()
-		target = f.added
+	t.update(func() {
+		t.catchUp()
+		if target = s.noticed; target > s.cutThrough {
+			s.hurry()
+		}
 	})
 	for limit := (<-chan time.Time)(nil); ; {
 		var progress chan struct{}
 		var done bool
 		var err error
-		f.tracker.update(func() { progress, done, err = f.progress, f.ended >= target, f.err })
+		t.update(func() { progress, done, err = s.progress, max(s.concluded, f.givenUp) >= target, f.err })
 		if done || err != nil {
 			return err
 		}
@@ -167,103 +140,161 @@ func (f *Feed) Await(bucketAnswers func() bool) error {
 		select {
 		case <-progress:
 		case <-limit:
-			if !bucketAnswers() {
-				limit = nil
-				continue
-			}
-			return fmt.Errorf("new files take longer than %s to send, so the standby gets them from the bucket", commitPatience)
-		}
-	}
-}
-
-// sendPath leaves out a file that cannot be read, which the uploader reports, one whose next close is to come, and a large backup.
-func (f *Feed) sendPath(p fedPath) error {
-	t := f.tracker
-	if p.isOpen {
-		return f.sendName(p.name)
-	}
-	record := commitlog.Record{Header: commitlog.Header{Kind: commitlog.File, First: true}, File: p.name}
-	v, file, err := t.open(p.name)
-	if err != nil {
-		return nil //nolint:nilerr // see above
-	}
-	end, from := streamed{Version: *v}, base{}
-	t.update(func() {
-		if b := f.bases[p.name]; b != nil {
-			from = *b
-		}
-	})
-	var next base
-	if file != nil {
-		defer func() { _ = file.Close() }()
-		if t.isLargeBackup(v) {
-			return nil
-		}
-		next, err = f.sendContents(&record, &end, file, from)
-		if _, isLocal := errors.AsType[readError](err); isLocal {
-			return nil
-		} else if err != nil {
+			err := f.announce(true)
+			t.update(func() { f.givenUp = max(f.givenUp, target) })
 			return err
 		}
 	}
-	t.update(func() {
-		f.bases[p.name] = &next
-		if t.pending[p.name] == nil {
-			f.forget(p.name)
+}
+
+// announce names the files that are overdue, or with all every one that the log lacks.
+func (f *Feed) announce(all bool) error {
+	var news []Late
+	f.tracker.update(func() {
+		for late, isAnnounced := range f.sink.late(all) {
+			if len(news) == mostAnnounced {
+				break
+			}
+			if !*isAnnounced {
+				*isAnnounced, news = true, append(news, late())
+			}
 		}
 	})
-	record.Last = true
-	record.Data, _ = json.Marshal(end) // it has only plain fields
-	_, err = f.send(&record)
-	return err
+	for _, late := range news {
+		data, _ := json.Marshal(late) // it has only plain fields
+		if _, err := f.stream.Append(commitlog.Announcement(late.Name, data)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// sendName skips a file that has been closed since. Its contents are further back in the queue, or have been sent.
-func (f *Feed) sendName(name string) error {
-	var isOpen bool
-	f.tracker.update(func() { _, isOpen = f.tracker.writing[name] })
-	if !isOpen {
-		return nil
+// Covered returns the last record that the log may drop, once the bucket has the journal as it is now. f may be nil.
+func (f *Feed) Covered() (sequence uint64) {
+	sequence = math.MaxUint64
+	if f == nil {
+		return sequence
 	}
-	_, err := f.send(commitlog.Announcement(name))
-	return err
+	t, s := f.tracker, f.sink
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	isUnsaved, isShipped := map[string]bool{}, map[string]bool{}
+	for _, v := range t.unsaved {
+		isUnsaved[v.Name] = v.Kind == Deleted
+	}
+	f.shipments = slices.DeleteFunc(f.shipments, func(sent shipment) bool { return !t.uploads.lacks(sent.name, sent.event) && !isUnsaved[sent.name] })
+	for _, sent := range f.shipments {
+		sequence, isShipped[sent.name] = min(sequence, sent.record-1), true
+	}
+	for _, it := range s.queue {
+		if it.sentAt > 0 {
+			sequence = min(sequence, it.sentAt-1)
+		}
+	}
+	for name := range f.versions {
+		if !isShipped[name] && !s.lacks(name, math.MaxUint64) {
+			delete(f.versions, name)
+		}
+	}
+	return sequence
 }
 
-// sendContents sends only the end of a file that has grown. It returns what the standby then has.
-func (f *Feed) sendContents(record *commitlog.Record, end *streamed, file *os.File, from base) (next base, err error) {
-	v := end.Version
-	grew := from.isRegular() && v.Size > from.Size
-	isLog := from.isRegular() && (from.appends >= logAppends || from.Size > maxCompared)
-	isUntouched := isLog && v.Size == from.Size && v.ModTime == from.ModTime
-	extends := from.isRegular() && v.Size >= from.Size && from.isPrefixOf(file, isLog && (grew || isUntouched))
-	if extends {
-		end.Offset, end.BaseEdges, v.Parts, next.appends = from.Size, from.Edges, slices.Clip(from.Parts), from.appends
+func (f *Feed) counted(name string) *Version {
+	if v, known := f.versions[name]; known {
+		return v
 	}
-	if extends && grew {
-		next.appends++
+	return f.tracker.journal.current(name)
+}
+
+// transfer sends only the end of a file that has grown, and leaves a large change to the bucket.
+func (f *Feed) transfer(ctx context.Context, it *item, from io.ReaderAt, base *Version) error {
+	extended := extension(it, from, base)
+	offset := extended.size()
+	if it.Size-offset > largeFile || it.reach == nowhere {
+		return f.awaitBucket(ctx, it)
 	}
-	if v.Size-end.Offset > maxStreamed {
-		return next, fmt.Errorf("%s is larger than %d MB, so the standby gets it from the bucket", v.Name, maxStreamed>>20)
-	}
-	if f.tracker.isTorn(&v, file, extends) {
-		return next, readError{errChanged}
-	}
-	part, err := hashPart(io.TeeReader(localReader{io.NewSectionReader(file, end.Offset, v.Size)}, recordWriter{f, record}), v.Size-end.Offset)
-	if errors.Is(err, io.EOF) {
-		err = readError{err}
-	}
+	next := f.stream.Sent() + 1
+	f.tracker.update(func() {
+		f.transfers++
+		it.transfer, it.sentAt = f.transfers, next
+	})
+	to := &recordWriter{ctx, f.stream, it.Size-offset <= smallFile, commitlog.Record{Header: commitlog.Header{Kind: commitlog.File, Transfer: it.transfer}, File: it.Name}}
+	part, err := hashPart(io.TeeReader(localReader{io.NewSectionReader(from, offset, it.Size)}, to), it.Size-offset)
 	if err != nil {
-		return next, err
+		return err
 	}
-	if v.Edges, err = edgesOf(file, v.Size); err != nil || f.tracker.isTorn(&v, file, extends) {
-		return next, readError{errChanged}
+	f.tracker.update(func() {
+		it.extend(extended)
+		if extended != nil {
+			it.Parts = slices.Clip(extended.Parts)
+		}
+		it.Parts = append(it.Parts, part)
+		if it.isLog() {
+			it.Parts = nil
+		}
+	})
+	return nil
+}
+
+// awaitBucket returns once the bucket has the contents of an item, or later ones, which the item then stands for.
+func (f *Feed) awaitBucket(ctx context.Context, it *item) error {
+	t := f.tracker
+	return wait.Until(ctx, reviewPeriod/5, func() (isStored bool) {
+		t.update(func() {
+			stored := t.uploads.latest(it.Name)
+			if t.isRestless(it.Name) {
+				it.reach = max(it.reach, deletions)
+			}
+			isStored = stored.isRegular() && (stored.looksLike(it.Version) || stored.Read > it.Read)
+			if isStored {
+				adopted := *stored
+				adopted.Read, adopted.born = it.Read, 0
+				it.Version, it.isRemote, it.wasUnclosed = &adopted, true, false
+			} else if _, isUnreadable := t.failures[it.Name]; isUnreadable {
+				it.Version, it.isRemote, isStored = &Version{Name: it.Name, Read: it.Read}, true, true
+			}
+		})
+		return isStored
+	})
+}
+
+func (f *Feed) count(ready []*item) {
+	for _, it := range ready {
+		f.versions[it.Name] = it.Version
+		if it.sentAt == 0 {
+			it.sentAt = f.next
+		}
+		f.shipments = append(f.shipments, shipment{it.Name, it.last, it.sentAt})
 	}
-	v.Parts = append(v.Parts, part)
-	if next.appends >= logAppends {
-		v.Parts = nil
+}
+
+// tell names the files that a cut goes ahead of before it ends that cut's changes, which count together with the last one.
+func (f *Feed) tell(ready []*item) error {
+	if err := f.announce(false); err != nil {
+		return err
 	}
-	next.Version = &v
-	return next, nil
+	for i, it := range ready {
+		end := streamed{Version: *it.Version}
+		if it.base != nil {
+			end.Offset, end.BaseEdges, end.Parts = it.base.Size, it.base.Edges, nil
+		}
+		if err := f.sendEnd(it, end, i < len(ready)-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *Feed) sendEnd(it *item, end streamed, more bool) error {
+	data, _ := json.Marshal(end) // it has only plain fields
+	for _, r := range commitlog.EndOfChange(it.Name, it.transfer, data, more) {
+		sequence, err := f.stream.AppendBehind(r, true)
+		if err != nil {
+			return err
+		}
+		f.next = sequence + 1
+	}
+	return nil
 }
 
 type localReader struct{ io.Reader }
@@ -276,15 +307,22 @@ func (r localReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// recordWriter sends each write, which is no larger than the buffer of io.Copy, as a record.
+// recordWriter sends what is written to it as records.
 type recordWriter struct {
-	feed   *Feed
-	record *commitlog.Record
+	ctx     context.Context //nolint:containedctx // Write has no other way to learn of the transfer's end
+	stream  Stream
+	isSmall bool
+	record  commitlog.Record
 }
 
-func (w recordWriter) Write(p []byte) (int, error) {
-	w.record.Data = p
-	_, err := w.feed.send(w.record)
-	w.record.First = false
-	return len(p), err
+func (w *recordWriter) Write(p []byte) (int, error) {
+	for w.record.Data = range slices.Chunk(p, maxRecord) {
+		if err := w.ctx.Err(); err != nil {
+			return 0, err
+		}
+		if _, err := w.stream.AppendBehind(&w.record, w.isSmall); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
 }

@@ -2,29 +2,24 @@ package filetree
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"filippo.io/age"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
-	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
-	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
@@ -92,6 +87,12 @@ func (s *site) has(dir, name, want string) {
 func (s *site) save() Journal {
 	s.Helper()
 	s.check(s.tracker.Flush(s.Context(), false))
+	return s.saveNow()
+}
+
+// saveNow is save without the wait.
+func (s *site) saveNow() Journal {
+	s.Helper()
 	u := s.tracker.Update(time.Now())
 	s.check(s.Catalog.SaveCatalog(nil, nil, u.JournalUpdate))
 	s.tracker.Saved(u)
@@ -117,63 +118,6 @@ func (s *site) stored() (keys []string, size int64) {
 		keys, size = append(keys, o.Key), size+o.Size
 	}
 	return keys, size
-}
-
-// stream is a standby's commit log that gets the site's changes.
-type stream struct {
-	*site
-	feed     *Feed
-	dir      string
-	stop     func()
-	sequence uint64
-	bytes    int
-	send     func(*commitlog.Record) (uint64, error)
-}
-
-func (s *site) stream() *stream {
-	st := &stream{site: s, dir: filepath.Join(s.TempDir(), "log")}
-	log, err := commitlog.Create(st.dir, "id")
-	s.check(err)
-	s.Cleanup(log.Close)
-	st.send = func(r *commitlog.Record) (uint64, error) {
-		st.sequence++
-		r.Sequence, st.bytes = st.sequence, st.bytes+len(r.Data)
-		return r.Sequence, log.Append(r.Header, r.Encode("id"))
-	}
-	_, err = st.send(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Mark}})
-	s.check(err)
-	st.feed, err = s.tracker.NewFeed(st.send)
-	s.check(err)
-	st.stop = routine.Background(s.Context(), func(ctx context.Context) { _ = st.feed.Run(ctx) }) // Await reports a failure
-	s.Cleanup(st.stop)
-	return st
-}
-
-// await is Feed.Await without its limit, which a busy machine may exceed.
-func (st *stream) await() {
-	for err := st.feed.Await(answers); err != nil; err = st.feed.Await(answers) {
-		if !strings.Contains(err.Error(), "take longer") {
-			st.Fatal(err)
-		}
-	}
-}
-
-// promote ends the stream with a commit, and applies it to a mirror.
-func (st *stream) promote(m *Mirror, deletes bool) (unfinished []string) {
-	st.await()
-	st.stop()
-	_, err := st.send(&commitlog.Record{Header: commitlog.Header{Kind: commitlog.Pages, First: true, Last: true}})
-	st.check(err)
-	log, err := commitlog.Open(st.dir, "id")
-	st.check(err)
-	defer log.Close()
-	logged, err := log.FilesAfter(commitlog.Latest)
-	st.check(err)
-	tail, err := m.Journal.ReadTail(logged)
-	st.check(err)
-	_, failed, err := m.Replay(tail, deletes)
-	st.check(err)
-	return append(tail.Unfinished, failed...)
 }
 
 func TestHostsOwnFilesAreKept(t *testing.T) {
@@ -233,37 +177,32 @@ func TestCostFollowsTheChange(t *testing.T) {
 	restored := s.mirror(t.TempDir()).Root
 	s.has(restored, "log", contents)
 	s.has(restored, "moved/upload", upload)
-	if _, size := s.stored(); st.bytes > 50_000 || size > int64(len(contents)+len(upload))+50_000 {
-		t.Errorf("%d bytes were streamed and %d stored, for two files of %d", st.bytes, size, len(contents))
+	if _, size := s.stored(); st.bytes.Load() > 50_000 || size > int64(len(contents)+len(upload))+50_000 {
+		t.Errorf("%d bytes were streamed and %d stored, for two files of %d", st.bytes.Load(), size, len(contents))
 	}
 }
 
 func TestOnlyAStopWaitsForALargeBackup(t *testing.T) {
 	s := newSite(t)
 	unblock := make(chan struct{})
-	s.Objects.Large = blockedPuts{s.Objects.Large, unblock}
+	s.Objects.Large = blockedPuts{s.Objects.Large, func() { <-unblock }}
 	s.restart()
 	st, contents := s.stream(), strings.Repeat("x", largeBackup+1)
 	s.write(s.Root, ".holdfast/staged", contents)
 	s.check(os.Rename(filepath.Join(s.Root, ".holdfast/staged"), filepath.Join(s.Root, "backup")))
 	s.write(s.Root, "upload", "1")
 	st.await()
-	if j, status := s.save(), s.tracker.Status(); j.Has("backup") || !j.Has("upload") || status.Stored != status.Noticed || st.bytes > 10_000 {
-		t.Errorf("%+v, %d bytes streamed", status, st.bytes)
+	j := s.save()
+	s.until("the databases may go on", func() bool {
+		status := s.tracker.Status()
+		return status.Stored == status.Noticed
+	})
+	if j.Has("backup") || !j.Has("upload") || st.bytes.Load() > 10_000 {
+		t.Errorf("%d paths are stored, and %d bytes streamed", len(j), st.bytes.Load())
 	}
 	close(unblock)
 	s.check(s.tracker.Flush(t.Context(), true))
 	s.has(s.mirror(t.TempDir()).Root, "backup", contents)
-}
-
-type blockedPuts struct {
-	bucket.Bucket
-	until chan struct{}
-}
-
-func (b blockedPuts) Put(ctx context.Context, key string, body io.Reader) error {
-	<-b.until
-	return b.Bucket.Put(ctx, key, body)
 }
 
 func TestChangeInTheMiddleIsNoAppend(t *testing.T) {
@@ -284,7 +223,7 @@ func TestPromotionAppliesOnlyWholeFiles(t *testing.T) {
 		t.Run(fmt.Sprint("deletes ", deletes), func(t *testing.T) {
 			s := newSite(t)
 			s.write(s.Root, "rewritten", "old")
-			s.write(s.Root, "deleted", "old")
+			s.write(s.Root, "other/deleted", "old")
 			standby := s.mirror(t.TempDir())
 			st := s.stream()
 			for _, name := range []string{"rewritten", "new"} {
@@ -296,13 +235,13 @@ func TestPromotionAppliesOnlyWholeFiles(t *testing.T) {
 				s.check(err)
 			}
 			s.write(s.Root, "a/b/closed", "whole")
-			s.check(os.Remove(filepath.Join(s.Root, "deleted")))
+			s.check(os.Remove(filepath.Join(s.Root, "other/deleted")))
 			if unfinished := st.promote(standby, deletes); !slices.Equal(unfinished, []string{"new", "rewritten"}) {
 				t.Errorf("reported %q", unfinished)
 			}
 			s.has(standby.Root, "rewritten", "old")
 			s.has(standby.Root, "a/b/closed", "whole")
-			if fileops.MayExist(filepath.Join(standby.Root, "new")) || fileops.MayExist(filepath.Join(standby.Root, "deleted")) == deletes {
+			if fileops.MayExist(filepath.Join(standby.Root, "new")) || fileops.MayExist(filepath.Join(standby.Root, "other/deleted")) == deletes {
 				t.Error("an open file has arrived, or the deletion was handled wrongly")
 			}
 		})
@@ -497,13 +436,9 @@ func TestNewFileIsStoredOnlyWhole(t *testing.T) {
 			_, err = f.WriteString("second ")
 			s.check(err)
 		})
-		v, opened, err := s.tracker.open(name)
-		s.check(err)
-		if !s.tracker.isTorn(v, opened, false) {
-			t.Errorf("%d bytes of %s count as the file", v.Size, name)
-		}
-		_, err = f.WriteString("last")
-		s.check(errors.Join(err, f.Close(), opened.Close()))
+		s.requirePartial(name, func() {})
+		_, err := f.WriteString("last")
+		s.check(errors.Join(err, f.Close()))
 		if versions := s.save()[name]; len(versions) != 1 || versions[0].Size != 17 {
 			t.Errorf("%s has the versions %+v", name, versions)
 		}
@@ -528,23 +463,4 @@ func TestOwnFilesAreNotReportedWhileTheyArrive(t *testing.T) {
 	if !slices.Equal(reported, []string{"own"}) {
 		t.Errorf("reported %q", reported)
 	}
-}
-
-func answers() bool { return true }
-
-func TestSlowFileIsAwaitedInABucketOutage(t *testing.T) {
-	s, asked := newSite(t), make(chan struct{})
-	feed, err := s.tracker.NewFeed(func(*commitlog.Record) (uint64, error) {
-		<-asked
-		return 0, nil
-	})
-	s.check(err)
-	defer routine.Background(t.Context(), func(ctx context.Context) { _ = feed.Run(ctx) })()
-	s.write(s.Root, "video", "1")
-	ask := sync.OnceFunc(func() { close(asked) })
-	defer ask()
-	s.check(feed.Await(func() bool {
-		ask()
-		return false
-	}))
 }

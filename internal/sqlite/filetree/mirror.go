@@ -37,21 +37,28 @@ type Mirror struct {
 	// Report is told where the host has a file of its own; optional.
 	Report func(path string)
 
-	root   *os.Root
-	keptIn string
+	// Spares reports whether a path is to stay as it is for now; optional.
+	Spares func(v *Version) bool
+
+	mayPlace func(v *Version) bool // is asked at the last moment; optional
+	root     *os.Root
+	keptIn   string
+	sources  map[string]source   // of this pass
+	opened   map[string]*os.File // their files
 
 	creating, crossing sync.Mutex // a directory, and a file in another volume
 
-	mu      sync.Mutex
-	missing map[string]bool // the bucket lacks their contents
-	own     map[string]bool // the files that only this host has, and whether that was reported
+	mu        sync.Mutex
+	downloads map[string]*download // by their first objects
+	missing   map[string]bool      // the bucket lacks their contents
+	own       map[string]bool      // the files that only this host has, and whether that was reported
 }
 
 // Missing returns the files whose contents the bucket lacks.
 func (m *Mirror) Missing() []string { return slices.Sorted(maps.Keys(m.missing)) }
 
-// within runs one pass over the directory.
-func (m *Mirror) within(pass func() error) (err error) {
+// within runs one pass over some paths. It keeps their large files open, so that a deletion does not take a renamed file away.
+func (m *Mirror) within(names []string, pass func() error) (err error) {
 	if m.root, err = os.OpenRoot(m.Root); err != nil {
 		return err
 	}
@@ -67,18 +74,36 @@ func (m *Mirror) within(pass func() error) (err error) {
 		return err
 	}
 	defer func() { _ = m.root.Remove(layout.IncomingDir) }() // otherwise the next pass does
+	m.sources, m.opened = m.earlierParts(names), map[string]*os.File{}
+	for _, s := range m.sources {
+		if m.opened[s.name] != nil || len(m.opened) >= maxPinned || m.IsMember(s.name) {
+			continue
+		}
+		if f, err := m.root.Open(s.name); err == nil {
+			m.opened[s.name] = f
+		}
+	}
+	defer func() {
+		for _, f := range m.opened {
+			_ = f.Close()
+		}
+	}()
 	return pass()
 }
 
 // Apply brings some paths to their current versions.
 func (m *Mirror) Apply(ctx context.Context, names []string) error {
+	all := slices.Compact(slices.Sorted(slices.Values(names)))
+	names = slices.DeleteFunc(slices.Clone(all), func(name string) bool {
+		v := m.Journal.current(name)
+		return v == nil || m.Spares != nil && m.Spares(v)
+	})
 	if len(names) == 0 {
 		return nil
 	}
-	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	return m.within(func() error {
+	return m.within(all, func() error {
 		for _, name := range slices.Backward(names) {
-			if v := m.Journal.current(name); v != nil && v.Kind == Deleted {
+			if v := m.Journal.current(name); v.Kind == Deleted {
 				if err := m.remove(name); err != nil {
 					return fmt.Errorf("delete %s: %w", name, err)
 				}
@@ -119,7 +144,7 @@ func (m *Mirror) Reconcile(ctx context.Context) (took time.Duration, err error) 
 		found[name] = err == nil && v.looksLike(local) && !m.isAmbiguous(local)
 		if !found[name] && v != nil {
 			stale = append(stale, name)
-		} else if v == nil && e.Type().IsRegular() {
+		} else if v == nil && e.Type().IsRegular() && (m.Spares == nil || !m.Spares(&Version{Name: name})) {
 			own = append(own, name)
 		}
 		return nil
@@ -206,6 +231,16 @@ func (m *Mirror) identify(local *Version) *Version {
 	return nil
 }
 
+// isOutdated reports whether a local file is older than the current version of its path, or has the contents of an earlier one.
+func (m *Mirror) isOutdated(name string) bool {
+	local, _, err := look(m.root, name)
+	current := m.Journal.current(name)
+	if err != nil || !local.isRegular() || current == nil || current.Kind == Excluded || current.looksLike(local) {
+		return false
+	}
+	return current.isRegular() && local.ModTime < current.ModTime || m.identify(local) != nil
+}
+
 // remove leaves a directory that still has files.
 func (m *Mirror) remove(name string) error {
 	local, _, err := look(m.root, name)
@@ -225,7 +260,7 @@ func (m *Mirror) remove(name string) error {
 
 // fetch leaves a file as it is if the bucket lacks its contents, because that must not prevent a failover.
 func (m *Mirror) fetch(ctx context.Context, v *Version) error {
-	err := m.place(v, func(to *os.File, old *Version) error { return m.download(ctx, v, to, old) })
+	err := m.place(v, func(to *os.File, has int) error { return m.download(ctx, v.Parts, to, has) })
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
@@ -242,24 +277,15 @@ func (m *Mirror) fetch(ctx context.Context, v *Version) error {
 	return nil
 }
 
-// download takes from the local file what that has of v. old is its version, or nil.
-func (m *Mirror) download(ctx context.Context, v *Version, to *os.File, old *Version) error {
-	offsets := map[string]int64{}
-	var local *os.File
-	if old.isRegular() {
-		local, _ = m.root.Open(v.Name) // otherwise the bucket has it all
+// download continues a file that has some parts already. It takes from local files what those have.
+func (m *Mirror) download(ctx context.Context, parts []Part, to *os.File, has int) error {
+	if err := to.Truncate(sizeOf(parts[:has])); err != nil {
+		return err
 	}
-	if local != nil {
-		defer func() { _ = local.Close() }()
-		var offset int64
-		for _, p := range old.Parts {
-			offsets[p.Object], offset = offset, offset+p.Size
-		}
-	}
-	for _, p := range v.Parts {
+	for _, p := range parts[has:] {
 		var err error
-		if offset, has := offsets[p.Object]; has && p.isAt(local, offset) {
-			_, err = io.Copy(to, io.NewSectionReader(local, offset, p.Size))
+		if s := m.sources[p.Object]; m.opened[s.name] != nil && p.isAt(m.opened[s.name], s.offset) {
+			_, err = io.Copy(to, io.NewSectionReader(m.opened[s.name], s.offset, p.Size))
 		} else {
 			err = m.Objects.get(ctx, p, to)
 		}
@@ -270,8 +296,8 @@ func (m *Mirror) download(ctx context.Context, v *Version, to *os.File, old *Ver
 	return nil
 }
 
-// place puts v at its path in one step. fill writes the contents of a file, given the version that is there now.
-func (m *Mirror) place(v *Version, fill func(to *os.File, old *Version) error) error {
+// place puts v at its path in one step. fill writes the contents of a file, given how many of its parts that has already.
+func (m *Mirror) place(v *Version, fill func(to *os.File, has int) error) error {
 	if m.IsMember(layout.DatabaseOf(v.Name)) {
 		return nil
 	}
@@ -298,8 +324,12 @@ func (m *Mirror) place(v *Version, fill func(to *os.File, old *Version) error) e
 	}
 	incoming := path.Join(layout.IncomingDir, rand.Text())
 	defer func() { _ = m.root.Remove(incoming) }() // it is usually gone
-	if err := m.create(incoming, v, func(to *os.File) error { return fill(to, old) }); err != nil {
+	has := m.takeDownload(v, incoming)
+	if err := m.create(incoming, v, func(to *os.File) error { return fill(to, has) }); err != nil {
 		return err
+	}
+	if m.mayPlace != nil && !m.mayPlace(v) {
+		return nil
 	}
 	if local.exists() && old == nil {
 		if err := m.clear(local); err != nil {
@@ -339,7 +369,7 @@ func (m *Mirror) create(name string, v *Version, fill func(*os.File) error) erro
 	if v.Kind == Link {
 		return m.root.Symlink(string(v.Target), name)
 	}
-	f, err := m.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := m.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
 	}

@@ -36,19 +36,12 @@ type Objects struct {
 func keyOf(object string) string { return objectsDir + object[:2] + "/" + object }
 
 // put stores a part of a file, and reads it back.
-func (o Objects) put(ctx context.Context, p Part, f io.ReaderAt, offset int64) error {
+func (o Objects) put(ctx context.Context, p Part, data []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, transferLimit)
 	defer cancel()
 	to := o.Large
 	if p.Size <= smallPart {
 		to = o.Small
-	}
-	data := make([]byte, p.Size) // a file that changes must not damage an object that is being repaired
-	if _, err := f.ReadAt(data, offset); err != nil {
-		return err
-	}
-	if !p.isAt(bytes.NewReader(data), 0) {
-		return errChanged
 	}
 	if err := to.Put(ctx, keyOf(p.Object), bytes.NewReader(data)); err != nil {
 		return err

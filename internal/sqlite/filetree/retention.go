@@ -27,7 +27,7 @@ func (t *Tracker) Prune(ctx context.Context, cutoff time.Time) error {
 		}
 		t.expired = append(t.expired, expired...)
 		used, deleted := t.journal.parts(), map[string]bool{}
-		maps.Copy(used, t.inTransit)
+		maps.Copy(used, t.uploader.inTransit)
 		for _, v := range expired {
 			for _, p := range v.Parts {
 				if _, isUsed := used[p.Object]; isUsed || deleted[p.Object] {
@@ -83,7 +83,8 @@ func (t *Tracker) Audit(ctx context.Context) error {
 	var damaged int
 	for name := range t.journal {
 		if v := t.journal.current(name); v.isRegular() && slices.ContainsFunc(v.Parts, func(p Part) bool { return t.lost[p.Object] }) {
-			t.enqueue(name, false)
+			t.uploads.backlog = append(t.uploads.backlog, name)
+			t.uploads.wake.Send()
 			damaged++
 		}
 	}

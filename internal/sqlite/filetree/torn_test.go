@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -20,6 +21,38 @@ func (s *site) beginFile(name, contents string) (f *os.File) {
 	return f
 }
 
+// requirePartial fails if a cut, and a transfer that ends after meanwhile, would take an open file for a whole one.
+func (s *site) requirePartial(name string, meanwhile func()) {
+	s.Helper()
+	var c change
+	s.tracker.update(func() {
+		s.tracker.catchUp()
+		c.last = s.tracker.events
+	})
+	it := s.tracker.uploads.capture(name, c)
+	defer s.tracker.uploads.free(it)
+	meanwhile()
+	if it.state == queued {
+		s.Errorf("%d bytes of %s count as the file", it.Size, name)
+	}
+}
+
+func TestFileThatIsOverwrittenDuringItsTransferIsTorn(t *testing.T) {
+	s := newSite(t)
+	s.write(s.Root, "file", strings.Repeat("1", 2*smallFile))
+	s.save()
+	var c change
+	s.tracker.update(func() { c.last = s.tracker.events })
+	it := s.tracker.uploads.capture("file", c)
+	defer s.tracker.uploads.free(it)
+	s.check(s.tracker.requireStill(it, it.file))
+	s.write(s.Root, "file", strings.Repeat("2", 2*smallFile))
+	s.check(os.Chtimes(filepath.Join(s.Root, "file"), time.Time{}, time.Unix(0, it.ModTime)))
+	if err := s.tracker.requireStill(it, it.file); !errors.Is(err, errChanged) {
+		t.Errorf("the file holds still: %v", err)
+	}
+}
+
 // The time stays the same during one write, and on many kernels for some milliseconds.
 func TestFileThatIsClosedDuringTheReadIsTorn(t *testing.T) {
 	s := newSite(t)
@@ -27,16 +60,13 @@ func TestFileThatIsClosedDuringTheReadIsTorn(t *testing.T) {
 	s.save()
 	for _, name := range []string{"new", "overwritten"} {
 		f := s.beginFile(name, "first ")
-		v, opened, err := s.tracker.open(name)
-		s.check(err)
-		_, err = f.WriteString("last")
-		s.check(errors.Join(err, os.Chtimes(f.Name(), time.Time{}, time.Unix(0, v.ModTime)), f.Close()))
-		s.tracker.update(s.tracker.catchUp)
-		if !s.tracker.isTorn(v, opened, false) {
-			t.Errorf("%d bytes of %s count as the file", v.Size, name)
-		}
-		s.check(opened.Close())
-		s.has(s.mirror(t.TempDir()).Root, name, "first last")
+		s.requirePartial(name, func() {
+			info, err := f.Stat()
+			s.check(err)
+			_, err = f.WriteAt([]byte("FIRST last"), 0)
+			s.check(errors.Join(err, os.Chtimes(f.Name(), time.Time{}, info.ModTime()), f.Close()))
+		})
+		s.has(s.mirror(t.TempDir()).Root, name, "FIRST last")
 	}
 }
 
@@ -53,12 +83,7 @@ func TestFileIsNotStoredDuringItsFirstWrite(t *testing.T) {
 		}
 		s.tracker.catchUp()
 	})
-	v, opened, err := s.tracker.open("video")
-	s.check(err)
-	if v.Size < int64(len(contents)) && !s.tracker.isTorn(v, opened, false) {
-		t.Errorf("%d of %d bytes count as the file", v.Size, len(contents))
-	}
-	s.check(errors.Join(<-written, opened.Close()))
+	s.check(<-written)
 	if versions := s.save()["video"]; len(versions) != 1 || versions[0].Size != int64(len(contents)) {
 		t.Errorf("the versions are %+v", versions)
 	}

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -48,6 +49,12 @@ type Config struct {
 	// Force makes the directory the newest state. Otherwise a file that it lacks is restored, unless Deleted has its name.
 	Force   bool
 	Deleted map[string]bool
+	// Lost is when the last primary lost a database, or zero. The files that were deleted along with it are restored.
+	Lost time.Time
+	// Stale says that a database was older than the bucket's. The older files that came with it are replaced too.
+	Stale bool
+	// Late are the files that a promotion has lacked. If it is nil, the catalog names them.
+	Late []Late
 
 	Poll time.Duration // replaces the wait for an event, which would stop the simulator's clock; optional
 }
@@ -58,21 +65,24 @@ type Tracker struct {
 	Config
 	root            *os.Root
 	listed, started chan struct{}
-	storeNow        routine.Signal
+	grown           routine.Signal // a file that is being written has a whole part
 	stop            func()
 
 	mu sync.Mutex // is held over reads of directories, but never over a request
 	watcher
-	isReady  bool
-	journal  Journal
-	byHash   map[string]Part
-	lost     map[string]bool // objects of the journal that the bucket lacks
-	clock    int64           // the last stamp
-	unsaved  []*Version      // in the journal, but not in the catalog
-	expired  []*Version      // the other way round
-	failures map[string]error
-	feed     *Feed // nil without a standby
-	uploads
+	isReady   bool
+	journal   Journal
+	byHash    map[string]Part
+	lost      map[string]bool // objects of the journal that the bucket lacks
+	clock     int64           // the last stamp
+	unsaved   []*Version      // in the journal, but not in the catalog
+	expired   []*Version      // the other way round
+	failures  map[string]error
+	lacking   map[string]Late   // the files that only a former primary has, and whose paths have not changed since
+	savedLate map[string]string // the catalog's rows
+	uploader  *uploader
+	uploads   *sink // to the uploader
+	feed      *Feed // nil without a standby
 }
 
 // Start begins with a scan in the background. The caller must call Close.
@@ -82,9 +92,12 @@ func Start(c Config) (*Tracker, error) {
 		return nil, err
 	}
 	t := &Tracker{
-		Config: c, root: root, listed: make(chan struct{}), started: make(chan struct{}), storeNow: routine.NewSignal(), watcher: newWatcher(c.Root),
-		journal: Journal{}, byHash: map[string]Part{}, lost: map[string]bool{}, failures: map[string]error{}, uploads: newUploads(),
+		Config: c, root: root, listed: make(chan struct{}), started: make(chan struct{}), grown: routine.NewSignal(), watcher: newWatcher(c.Root),
+		journal: Journal{}, byHash: map[string]Part{}, lost: map[string]bool{}, failures: map[string]error{},
+		lacking: map[string]Late{}, savedLate: map[string]string{},
 	}
+	t.uploader = &uploader{tracker: t, slots: make(chan struct{}, largeParts), inTransit: map[string]Part{}, early: map[string][]Part{}}
+	t.uploads = newSink(t, t.uploader, bucketPace)
 	if t.gap != nil {
 		t.Log.Warn("files are found only by scans, so commits cannot wait for them", "reason", t.gap)
 	}
@@ -127,7 +140,9 @@ func (t *Tracker) run(ctx context.Context) {
 	var jobs sync.WaitGroup
 	jobs.Go(func() { t.watch(ctx) })
 	jobs.Go(func() { t.keepScanning(ctx, took) })
-	t.upload(ctx)
+	jobs.Go(func() { t.uploader.sendEarly(ctx) })
+	jobs.Go(func() { t.awaitReturns(ctx) })
+	_ = t.uploads.run(ctx) // its target never fails
 	jobs.Wait()
 }
 
@@ -135,7 +150,7 @@ func (t *Tracker) run(ctx context.Context) {
 func (t *Tracker) retry(ctx context.Context, step func(context.Context) error) bool {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause); pause = time.Second {
 		err := step(ctx)
-		t.update(func() { t.uploadErr = err })
+		t.update(func() { t.uploader.err = err })
 		if err == nil {
 			return true
 		}
@@ -148,11 +163,26 @@ func (t *Tracker) loadJournal(context.Context) error {
 	if err != nil {
 		return err
 	}
+	lateRows, err := t.Catalog.Late()
+	if err != nil {
+		return err
+	}
+	late, err := DecodeLate(lateRows)
+	if err != nil {
+		return err
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err := t.journal.Add(rows); err != nil {
 		return err
 	}
+	for _, row := range lateRows {
+		t.savedLate[row.Name] = string(row.Version)
+	}
+	if t.Late != nil { // the promotion has weighed the catalog's against the commit log
+		late = t.Late
+	}
+	t.findLacking(late)
 	for name, all := range t.journal {
 		for _, v := range all {
 			t.clock = max(t.clock, v.ID, v.Read)
@@ -181,25 +211,30 @@ func (t *Tracker) restoreMissing(ctx context.Context) error {
 	if t.Force {
 		return nil
 	}
-	m := &Mirror{Root: t.Root, Objects: t.Objects, Log: t.Log, Journal: Journal{}, IsMember: t.IsMember}
-	t.update(func() {
-		for name := range t.pending {
-			v := t.journal.current(name)
-			if v.exists() && !t.Deleted[name] && !t.ignores(name) && isVacant(t.root, name) {
-				m.Journal[name] = []*Version{v}
-			}
+	m := &Mirror{Root: t.Root, Objects: t.Objects, Log: t.Log, IsMember: t.IsMember, root: t.root}
+	var changed []string
+	t.update(func() { m.Journal, changed = maps.Clone(t.journal), slices.Collect(maps.Keys(t.uploads.dirty)) })
+	takenBack := m.Journal.TakeBack(m.Journal.AccidentBegan(t.Lost))
+	slices.Sort(takenBack)
+	names := slices.DeleteFunc(slices.Concat(changed, takenBack), func(name string) bool {
+		if t.Deleted[name] || t.ignores(name) {
+			return true
 		}
+		_, wasTakenBack := slices.BinarySearch(takenBack, name)
+		isMissing := m.Journal.Has(name) && isVacant(t.root, name)
+		isOutdated := (t.Stale || wasTakenBack) && m.isOutdated(name)
+		return !isMissing && !isOutdated
 	})
-	if len(m.Journal) == 0 {
+	if len(names) == 0 {
 		return nil
 	}
-	t.Log.Warn("restoring files that the directory lacks", "files", len(m.Journal))
-	if err := m.Apply(ctx, slices.Collect(maps.Keys(m.Journal))); err != nil {
+	t.Log.Warn("restoring files that the directory lacks or has in an earlier state", "files", len(names), "example", names[0])
+	if err := m.Apply(ctx, names); err != nil {
 		return err
 	}
 	t.update(func() {
 		for _, name := range m.Missing() { // its version stays, so that a host that has the file keeps it
-			delete(t.pending, name)
+			delete(t.uploads.dirty, name)
 			t.fail(name, errors.New("this host and the bucket lack it: copy it here, or create and delete it"))
 		}
 	})
@@ -218,19 +253,33 @@ func isVacant(root *os.Root, name string) bool {
 }
 
 func (t *Tracker) becomeReady() {
+	t.catchUp()
+	s := t.uploads
 	var size int64
-	for name := range t.pending {
-		size += layout.FileSize(t.Root + "/" + name)
-	}
-	if len(t.pending) > importFiles || size > importBytes {
-		t.Log.Info("uploading the directory's files", "files", len(t.pending), "bytes", size)
-		for _, c := range t.pending {
-			c.sequence = 0
+	var found []string
+	for name := range s.dirty {
+		if !t.journal.Has(name) && t.writing[name] == nil {
+			size, found = size+layout.FileSize(t.Root+"/"+name), append(found, name)
 		}
-		t.background, t.queue = append(t.background, t.queue...), nil
+	}
+	if len(found) > importFiles || size > importBytes {
+		t.Log.Info("uploading the directory's files", "files", len(found), "bytes", size)
+		slices.Sort(found)
+		s.backlog = append(s.backlog, found...)
+		for _, name := range found {
+			delete(s.dirty, name)
+		}
 	}
 	t.isReady = true
 	t.Appeared("")
+}
+
+// forget drops what is known of a path's writes once both sinks have dealt with them.
+func (t *Tracker) forget(name string) {
+	if !t.uploads.lacks(name, math.MaxUint64) && (t.feed == nil || !t.feed.sink.lacks(name, math.MaxUint64)) {
+		delete(t.written, name)
+		delete(t.unclosed, name)
+	}
 }
 
 // AwaitStart returns once the missing files are back, or after patience if the scan takes longer than that.
@@ -312,7 +361,7 @@ func (t *Tracker) Gap() (err error) {
 func (t *Tracker) IsBeingWritten(name string) (isOpen bool) {
 	t.update(func() {
 		t.catchUp()
-		_, isOpen = t.writing[name]
+		isOpen = t.writing[name] != nil
 	})
 	return isOpen
 }
@@ -328,18 +377,20 @@ func (t *Tracker) Changes() uint64 {
 // Review has a path examined again, because it has become a database or has ceased to be one.
 func (t *Tracker) Review(name string) {
 	if t.hasStarted() {
-		t.update(func() { t.changed(name) })
+		t.update(func() { t.changed(name, altered) })
 	}
 }
 
 // Status is the progress of a Tracker.
 type Status struct {
-	// Noticed counts the changes so far. Every one up to Stored has its version in the journal.
+	// Noticed counts the changes so far. Every one up to Stored has its version in the journal, or is overdue.
 	Noticed, Stored uint64
 	Backlog         int   // files of a large first upload, which Stored leaves out
+	IsLate          bool  // a file is on its way
 	Err             error // why uploads fail
 	Unreplicated    error // names a path that cannot be replicated
 	Moved           time.Time
+	Worked          time.Time // when Err was last nil
 }
 
 // Status covers every file that has been closed. Nothing is stored until the first scan has ended.
@@ -347,7 +398,7 @@ func (t *Tracker) Status() (s Status) {
 	if !t.hasStarted() {
 		s = Status{Noticed: 1, Moved: time.Now()}
 		if t.mu.TryLock() { // otherwise it is scanning
-			s.Err = t.uploadErr
+			s.Err = t.uploader.err
 			t.mu.Unlock()
 		}
 		return s
@@ -355,13 +406,13 @@ func (t *Tracker) Status() (s Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.catchUp()
-	s = Status{Noticed: t.noticed, Stored: t.noticed, Err: t.uploadErr, Moved: t.moved}
-	for _, c := range t.pending {
-		if c.sequence > 0 {
-			s.Stored = min(s.Stored, c.sequence-1)
-		} else if !c.isLazy {
+	u := t.uploads
+	s = Status{Noticed: u.noticed + 1, Stored: min(u.noticed, u.concluded) + 1, Err: t.uploader.err, Moved: t.uploader.moved, Worked: t.uploader.worked, Backlog: len(u.backlog)}
+	for _, it := range u.queue {
+		if it.first == 0 {
 			s.Backlog++
 		}
+		s.IsLate = s.IsLate || it.state == queued || it.state == moving
 	}
 	if len(t.failures) > 0 {
 		name := slices.Min(slices.Collect(maps.Keys(t.failures)))
@@ -380,49 +431,60 @@ func (t *Tracker) Flush(ctx context.Context, open bool) error {
 	if t.Gap() != nil {
 		t.rescan(ctx)
 	}
-	var awaited []*change
-	var targets []uint64
+	s := t.uploads
+	var through uint64
 	t.update(func() {
 		t.catchUp()
-		t.releaseLazy(true, open)
-		for _, c := range t.pending {
-			if open || !c.isOpen {
-				awaited, targets = append(awaited, c), append(targets, c.events)
+		t.events++
+		through = t.events
+		for name, c := range s.dirty {
+			if open || t.writing[name] == nil {
+				c.isAwaited, c.isForced, s.noticed = true, open, through
 			}
 		}
+		s.hurry()
 	})
 	return wait.Until(ctx, 2*time.Millisecond, func() bool {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		for len(awaited) > 0 && (awaited[0].stored >= targets[0] || awaited[0].isOpen && !open) {
-			awaited, targets = awaited[1:], targets[1:]
+		if s.noticed > s.cutThrough {
+			s.hurry()
 		}
-		return len(awaited) == 0
+		return s.cutThrough >= min(through, s.noticed) && len(s.backlog) == 0 && !slices.ContainsFunc(s.queue, func(it *item) bool {
+			isBackup := it.reach == nowhere && it.first > 0 && it.state != unread
+			isExcused := it.isOpen || it.reach == deletions || isBackup || it.isDelayed && !it.exists()
+			return it.first <= through && (open && it.state != unread || !open && !isExcused)
+		})
 	})
 }
 
 // SyncPending makes the small files durable that the bucket does not have yet. t may be nil.
 func (t *Tracker) SyncPending() {
-	const most, largest = 256, 32 << 20
+	const most = 256
 	if t == nil {
 		return
 	}
 	var names []string
 	t.update(func() {
 		t.catchUp()
-		for name, c := range t.pending {
-			if c.sequence > 0 && len(names) < most {
-				names = append(names, name)
-			}
-		}
+		names = slices.AppendSeq(slices.Collect(maps.Keys(t.uploads.dirty)), maps.Keys(t.uploads.under))
 	})
-	for _, name := range names {
-		if v, f, _ := t.open(name); f != nil { // the uploader reports a failure
-			if v.Size <= largest {
-				_ = f.Sync()
-			}
-			_ = f.Close()
+	for _, name := range names[:min(len(names), most)] {
+		if layout.FileSize(t.Root+"/"+name) <= largeFile {
+			t.syncFile(name)
 		}
+	}
+}
+
+// syncFile leaves a failure to the file's transfer.
+func (t *Tracker) syncFile(name string) {
+	v, info, err := t.describe(name)
+	if err != nil || !v.isRegular() || v.Size == 0 {
+		return
+	}
+	if f, err := t.reopen(&item{Version: v, contents: contents{info: info}}); err == nil {
+		_ = f.Sync()
+		_ = f.Close()
 	}
 }
 
@@ -432,10 +494,11 @@ type Update struct {
 	IsPartial bool // a deletion is held back
 
 	added map[*Version]int64
+	late  map[string]string
 }
 
-// Update holds back each deletion from after through, before which every commit is in the catalog.
-// The rows that referred to such a file may still be there.
+// Update holds back the deletion of each file that was there at through, before which every commit is in the catalog.
+// The rows that refer to it may still be there.
 func (t *Tracker) Update(through time.Time) (u Update) {
 	if !t.hasStarted() {
 		return u
@@ -443,7 +506,12 @@ func (t *Tracker) Update(through time.Time) (u Update) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	isEarly := func(v *Version) bool {
-		return v.Kind == Deleted && v.Changed >= through.UnixNano() && !t.IsMember(v.Name)
+		if v.Kind != Deleted || v.Changed < through.UnixNano() || v.wasRenamed || t.IsMember(v.Name) {
+			return false
+		}
+		all := t.journal[v.Name]
+		i := slices.Index(all, v)
+		return i > 0 && (all[i-1].ID > 0 || all[i-1].Changed < through.UnixNano())
 	}
 	last := -1 // a deletion that a later version follows takes the earlier ones along, which may be of files below it
 	for i, v := range t.unsaved {
@@ -464,6 +532,18 @@ func (t *Tracker) Update(through time.Time) (u Update) {
 	for _, v := range t.expired {
 		u.Remove = append(u.Remove, v.ID)
 	}
+	t.catchUp()
+	u.late = t.lateRows()
+	for name, row := range u.late {
+		if t.savedLate[name] != row {
+			u.AddLate = append(u.AddLate, dbfile.JournalRow{Name: name, Version: []byte(row)})
+		}
+	}
+	for name := range t.savedLate {
+		if u.late[name] == "" {
+			u.RemoveLate = append(u.RemoveLate, name)
+		}
+	}
 	return u
 }
 
@@ -475,5 +555,8 @@ func (t *Tracker) Saved(u Update) {
 		v.ID = cmp.Or(u.added[v], v.ID)
 		return v.ID > 0
 	})
+	if u.late != nil {
+		t.savedLate = u.late
+	}
 	t.expired = t.expired[min(len(u.Remove), len(t.expired)):]
 }

@@ -1,10 +1,12 @@
 // Package filetree replicates everything in a directory that is not a database: uploads, backups, links and subdirectories.
 //
 // The catalog holds a journal of their versions, and the bucket holds their contents. On a primary, a Tracker
-// fills both, and a Feed sends each change to the standby ahead of the next commit. Elsewhere, a Mirror applies them.
+// fills both, and a Feed sends the changes to the standby. Each of them takes cuts of the directory, and has those count in order.
+// Elsewhere, a Mirror applies them.
 package filetree
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -12,9 +14,11 @@ import (
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"math"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
@@ -38,6 +42,8 @@ const (
 	edgeSize = 32 << 10
 	// After so many appends in a row, a file counts as a log, and only the edges of its earlier content are compared.
 	logAppends = 8
+	// accidentGap is how long before the loss of a database a change may be a part of that.
+	accidentGap = 5 * time.Second
 )
 
 // Version is the state of one path at one time. internal/sqlite/FORMAT.md describes it.
@@ -47,7 +53,7 @@ type Version struct {
 
 	Kind    Kind        `json:"kind"`
 	Changed int64       `json:"changed"` // when the primary noticed the change, in Unix nanoseconds
-	Read    int64       `json:"read"`    // when it began to read this state; never repeats or falls
+	Read    int64       `json:"read"`    // the time of its cut; never falls
 	Mode    fs.FileMode `json:"mode,omitempty"`
 	ModTime int64       `json:"mtime,omitempty"`
 	Size    int64       `json:"size,omitempty"`
@@ -55,7 +61,10 @@ type Version struct {
 	Parts   []Part      `json:"parts,omitempty"`
 	Target  []byte      `json:"target,omitempty"` // of a link
 
-	wasUnclosed bool // the primary had not seen the new file's first close when it took the size
+	// Only the process that has read the file knows these.
+	appends    int   // in a row
+	born       int64 // the cut of the version that those began with
+	wasRenamed bool  // another path has got the deleted file in the same cut
 }
 
 // Part is a piece of a file, and the object in the bucket that holds it.
@@ -71,6 +80,19 @@ func (v *Version) exists() bool {
 }
 
 func (v *Version) isRegular() bool { return v != nil && v.Kind == Regular }
+
+func (v *Version) isLog() bool { return v.isRegular() && v.appends >= logAppends }
+
+// size is 0 for nil.
+func (v *Version) size() int64 {
+	if v == nil {
+		return 0
+	}
+	return v.Size
+}
+
+// bornAt returns the cut since which the path has had these contents, apart from appends.
+func (v *Version) bornAt() int64 { return cmp.Or(v.born, v.Read) }
 
 // describe returns a version without its contents. Its kind is Deleted for a socket, a pipe or a device.
 func describe(name string, info fs.FileInfo) *Version {
@@ -108,10 +130,10 @@ func edgesOf(f io.ReaderAt, size int64) (uint32, error) {
 	head := min(size, edgeSize)
 	tail := min(size-head, edgeSize)
 	data := make([]byte, head+tail)
-	if _, err := f.ReadAt(data[:head], 0); err != nil {
-		return 0, err
-	}
-	if _, err := f.ReadAt(data[head:], size-tail); err != nil {
+	ends := io.MultiReader(io.NewSectionReader(f, 0, head), io.NewSectionReader(f, size-tail, tail))
+	if _, err := io.ReadFull(ends, data); errors.Is(err, io.ErrUnexpectedEOF) {
+		return 0, io.EOF
+	} else if err != nil {
 		return 0, err
 	}
 	return crc32.Checksum(data, castagnoli), nil
@@ -166,12 +188,13 @@ func decode(row dbfile.JournalRow) (*Version, error) {
 	if v.Kind == Orphan && v.Name != "" || v.Kind != Orphan && !layout.MayBeOtherFile(v.Name) {
 		return nil, fmt.Errorf("%w: it has the name %q", ErrDamaged, v.Name)
 	}
-	isUnsound := func(p Part) bool { return !isObjectName(p.Object) || p.Size < 0 || p.Size > maxPart }
-	if v.Size < 0 || v.Mode != v.Mode.Perm() || slices.ContainsFunc(v.Parts, isUnsound) {
+	if v.Size < 0 || v.Mode != v.Mode.Perm() || slices.ContainsFunc(v.Parts, Part.isUnsound) {
 		return nil, fmt.Errorf("%w: %q has an impossible size, mode or part", ErrDamaged, v.Name)
 	}
 	return v, nil
 }
+
+func (p Part) isUnsound() bool { return !isObjectName(p.Object) || p.Size < 0 || p.Size > maxPart }
 
 // isObjectName reports whether name may be a result of rand.Text.
 func isObjectName(name string) bool {
@@ -249,6 +272,16 @@ func (j Journal) parts() map[string]Part {
 // Has reports whether something is at a path.
 func (j Journal) Has(name string) bool { return j.current(name).exists() }
 
+// IsBelowFile reports whether something other than a directory is at a path above name.
+func (j Journal) IsBelowFile(name string) bool {
+	for dir := parentOf(name); dir != ""; dir = parentOf(dir) {
+		if v := j.current(dir); v.exists() && v.Kind != Directory {
+			return true
+		}
+	}
+	return false
+}
+
 // Total returns the number and the size of the regular files.
 func (j Journal) Total() (files int, bytes int64) {
 	for name := range j {
@@ -267,6 +300,49 @@ func (j Journal) SizeIn(dir string) (bytes int64) {
 		}
 	}
 	return bytes
+}
+
+// AccidentBegan returns when the deletions began that have ended in the loss of a database at a time, as with rm -r.
+// Those are the last seconds', and any run of deleted old files that leads up to them. Without a loss, it returns the end of time.
+func (j Journal) AccidentBegan(lost time.Time) int64 {
+	const old = time.Minute
+	if lost.IsZero() {
+		return math.MaxInt64
+	}
+	var times []int64
+	for _, all := range j {
+		if n := len(all) - 1; n > 0 && all[n].Kind == Deleted && all[n].Changed-all[n-1].Changed > old.Nanoseconds() {
+			times = append(times, all[n].Changed)
+		}
+	}
+	slices.Sort(times)
+	began := lost.Add(-accidentGap).UnixNano()
+	for _, at := range slices.Backward(times) {
+		if at > began {
+			began = min(began, at-time.Second.Nanoseconds())
+		}
+	}
+	return began
+}
+
+// TakeBack undoes an accident that began at a time: it takes back the deletions, and the changes that have brought
+// earlier contents back, as a copy of an old directory does. It returns their paths, each of which ends with its earlier version again.
+func (j Journal) TakeBack(began int64) (names []string) {
+	for name, all := range j {
+		n := len(all) - 1
+		for n > 0 && all[n].Changed > began && (all[n].Kind == Deleted || all[n].repeats(all[:n])) {
+			n--
+		}
+		if n < len(all)-1 {
+			j[name], names = append(slices.Clip(all), all[n]), append(names, name) // a Mirror may replace the others
+		}
+	}
+	return names
+}
+
+// repeats reports whether a file has the contents of one of the earlier versions.
+func (v *Version) repeats(earlier []*Version) bool {
+	return v.isRegular() && slices.ContainsFunc(earlier, func(other *Version) bool { return other.isRegular() && other.Size == v.Size && other.sameParts(v) })
 }
 
 // Undelete takes back the deletions after a time.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -39,21 +40,28 @@ type watcher struct {
 	unlisted []string            // directories with changes that are not known yet
 	gap      error               // why a directory has no watch
 
-	writing map[string]openFile
+	events  uint64 // the number of the last one
+	writing map[string]*openFile
+	written map[string]uint64 // the last write to each path that a sink has yet to deal with
 	// unclosed are the new files for which no close has been seen. One that is being written has no whole state yet.
 	unclosed map[string]bool
 }
 
-// openFile is a file that was written to after its last close.
-type openFile struct {
-	since time.Time
-	isNew bool // it has never been closed
-}
+// event is what has happened to a path.
+type event int
+
+const (
+	altered  event = iota // it has gone, or has other attributes
+	placed                // something has come to it
+	written               // a program has written to it, and still has it open
+	closed                // that program has closed it
+	reviewed              // a sink is to look at it again
+)
 
 func newWatcher(root string) watcher {
 	w := watcher{
 		buffer: make([]byte, 64<<10), dirs: map[int32]string{}, watches: map[string]int32{},
-		children: map[string][]string{}, writing: map[string]openFile{}, unclosed: map[string]bool{},
+		children: map[string][]string{}, writing: map[string]*openFile{}, written: map[string]uint64{}, unclosed: map[string]bool{},
 	}
 	var err error
 	if w.inotify, err = unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC); err != nil {
@@ -183,13 +191,12 @@ func (t *Tracker) handle(watch int32, mask uint32, base string) {
 	}
 	if arrived {
 		t.children[dir] = append(t.children[dir], name)
-		delete(t.appends, name)
 	}
 	switch isDir := mask&unix.IN_ISDIR != 0; {
 	case mask&(unix.IN_DELETE|unix.IN_MOVED_FROM) != 0:
 		t.vanished(name)
 	case isDir:
-		t.changed(name)
+		t.changed(name, altered)
 		if arrived || t.failures[name] != nil {
 			t.unlisted = append(t.unlisted, name)
 		}
@@ -197,34 +204,48 @@ func (t *Tracker) handle(watch int32, mask uint32, base string) {
 		t.created(name)
 	case mask&unix.IN_MODIFY != 0:
 		t.opened(name, t.unclosed[name])
+		t.written[name], t.writing[name].wasProbed = t.events, false
 	case mask&unix.IN_ATTRIB != 0:
-		if _, isOpen := t.writing[name]; !isOpen {
-			t.changed(name)
+		if t.writing[name] == nil {
+			t.changed(name, altered)
 		}
+	case arrived:
+		delete(t.writing, name)
+		delete(t.unclosed, name)
+		t.changed(name, placed)
 	default:
 		delete(t.writing, name)
 		delete(t.unclosed, name)
-		t.changed(name)
+		t.changed(name, closed)
 	}
+}
+
+// changed passes an event on to the sinks.
+func (t *Tracker) changed(name string, e event) {
+	t.events++
+	t.pathChanged(name)
+	t.feed.note(name, e)
+	t.uploads.note(name, e)
 }
 
 // created tells a link, which no close follows, from a file that a program is about to write.
 func (t *Tracker) created(name string) {
+	t.unclosed[name] = true // the writer may have been faster than this watcher
 	info, err := os.Lstat(filepath.Join(t.Root, name))
-	if err == nil && info.Mode().IsRegular() && info.Size() == 0 {
+	if err == nil && info.Mode().IsRegular() && info.Size() == 0 && info.Sys().(*syscall.Stat_t).Nlink == 1 {
 		t.opened(name, true)
 		return
 	}
-	t.unclosed[name] = true // the writer may have been faster than this watcher
-	t.changed(name)
+	t.changed(name, placed)
 }
 
 func (t *Tracker) opened(name string, isNew bool) {
-	if _, known := t.writing[name]; known {
-		return
+	now := time.Now()
+	if t.writing[name] == nil {
+		t.writing[name] = &openFile{since: now, isNew: isNew}
 	}
-	t.writing[name] = openFile{time.Now(), isNew}
-	t.feed.announce(name)
+	t.writing[name].written = now
+	t.changed(name, written)
 }
 
 // vanished records that a path and all below it may be gone.
@@ -243,8 +264,7 @@ func (t *Tracker) vanished(name string) {
 	}
 	delete(t.writing, name)
 	delete(t.unclosed, name)
-	delete(t.appends, name)
-	t.changed(name)
+	t.changed(name, altered)
 }
 
 // list watches a directory, records how it differs from the journal, and returns its subdirectories.
@@ -294,16 +314,23 @@ func (t *Tracker) list(dir string) (subdirectories []string) {
 }
 
 func (t *Tracker) compare(name string) {
-	if _, isOpen := t.writing[name]; isOpen {
+	if t.writing[name] != nil {
 		return
 	}
 	found, _, err := look(t.root, name)
-	if t.isReady && found.isRegular() && t.pending[name] == nil && !t.journal.current(name).exists() { // its directory had no watch yet
+	last := t.uploads.newest(name)
+	if err == nil && last.looksLike(found) {
+		return
+	}
+	if t.isReady && found.isRegular() && !last.exists() && t.uploads.dirty[name] == nil { // its directory had no watch yet
 		t.unclosed[name] = true
+		if t.hasWriter(name) {
+			t.opened(name, true)
+			t.writing[name].wasProbed = true
+			return
+		}
 	}
-	if err != nil || !t.journal.current(name).looksLike(found) || t.pending[name] != nil && t.isReady {
-		t.changed(name)
-	}
+	t.changed(name, altered)
 }
 
 // look describes what is at a path, without the contents of a file. info is nil if there is nothing.

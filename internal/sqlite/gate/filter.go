@@ -21,12 +21,11 @@ const (
 
 // Offsets of 32-bit words in the kernel's seccomp_data, on a little-endian machine.
 const (
-	callNumber    = 0
-	architecture  = 4
-	firstArgument = 16
-	countLow      = 32
-	offsetLow     = 40
-	offsetHigh    = 44
+	callNumber   = 0
+	architecture = 4
+	countLow     = 32
+	offsetLow    = 40
+	offsetHigh   = 44
 )
 
 // The parts of a filter's instructions.
@@ -46,9 +45,9 @@ var nativeArchitecture = map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm
 type instructions = []unix.SockFilter
 
 // program returns a filter that traps each positioned write that may be a WAL frame's header, its page, or whole frames.
-// It also traps a page at offset 0, which every commit with a rollback journal writes, and each Move.
+// It also traps a page at offset 0, which every commit with a rollback journal writes.
 //
-// It must not trap fsync: a signal can interrupt a trapped call, and SQLite repeats only a write.
+// It must trap no fsync, open or rename: a signal can interrupt a trapped call, and programs repeat only a write.
 func program() instructions {
 	isNative := instructions{{Code: load, K: architecture}, {Code: jump | unix.BPF_JEQ, K: nativeArchitecture, Jt: 1}}
 	isCall := func(number uint32) instructions {
@@ -59,7 +58,7 @@ func program() instructions {
 		branch(isCall(unix.SYS_PWRITE64), frameFilter(true)),
 		branch(isCall(unix.SYS_PWRITEV), frameFilter(false)),
 		branch(isCall(unix.SYS_PWRITEV2), frameFilter(false)),
-		finish(moveFilter()), allowAll,
+		allowAll,
 	)
 }
 

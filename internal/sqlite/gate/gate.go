@@ -32,8 +32,6 @@ type Write struct {
 
 	// Problem says why the call could not be inspected. The other fields are then empty.
 	Problem string
-	// Move is set, and nothing else, if the call is one instead. It continues whatever Admit returns.
-	Move *Move
 }
 
 // Admit returns once a write may continue. If it returns false, the write waits until its process is killed,
@@ -99,21 +97,18 @@ func (g *Gate) serveNext(admit Admit, ended chan<- struct{}) {
 		return
 	}
 	go g.serveNext(admit, ended)
-	if c := (caller{g, n}); c.isMove() {
-		w.Move = c.move()
-	}
-	if admit(w) || w.Move != nil {
+	if admit(w) {
 		g.release(n)
 	} else if g.held != nil && g.waits(n) {
 		g.held(int(n.thread))
 	}
 }
 
-// nextWrite releases the calls that cannot end a commit, and returns the first other one. It does not inspect a Move.
+// nextWrite releases the calls that cannot end a commit, and returns the first other one.
 func (g *Gate) nextWrite() (*notification, Write, error) {
 	for {
 		n, err := g.receive()
-		if err != nil || (caller{g, n}).isMove() {
+		if err != nil {
 			return n, Write{}, err
 		}
 		w, matters, err := g.sieve.examine(caller{g, n})

@@ -12,6 +12,7 @@ import (
 // These hold, relative to a directory, files that are on their way into place, and those of the host's own that were in the way.
 const (
 	IncomingDir = HiddenDir + "/incoming"
+	StagedDir   = HiddenDir + "/staged"
 	KeptDir     = HiddenDir + "/kept"
 )
 
@@ -34,7 +35,7 @@ func DatabaseOf(name string) string {
 }
 
 // MayBeOtherFile reports whether a path in a directory can be replicated as a plain file, a link or a subdirectory.
-// That rules out whatever leads outside, and whatever belongs to holdfast or to a database.
+// That rules out whatever leads outside, and whatever belongs to holdfast or to a database. Only its contents tell a rollback journal.
 func MayBeOtherFile(name string) bool {
 	if !IsInside(name) {
 		return false
@@ -45,7 +46,7 @@ func MayBeOtherFile(name string) bool {
 			return false
 		}
 	}
-	if database := DatabaseOf(name); database != name && DatabaseName.MatchString(database) {
+	if database := DatabaseOf(name); database != name && DatabaseName.MatchString(database) && !strings.HasSuffix(name, "-journal") {
 		return false
 	}
 	if !strings.Contains(name, ".old-") && !strings.Contains(name, "."+ModifiedLabel) && !strings.Contains(name, "."+ReplicatedLabel) {

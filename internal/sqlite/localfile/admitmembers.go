@@ -65,6 +65,7 @@ func (d *File) admitOrRestore(ctx context.Context, entry dbfile.Entry, catalog p
 		return err
 	}
 	d.Log.Warn("local file is not the newest state", "error", err, "hint", alarm.SQLiteRollbackHint)
+	d.owner.FoundStale.Store(true)
 	if err := d.CarryOut(ctx, plan.Request{Event: plan.Follow, Complete: catalog.Beat.Complete}); err != nil {
 		return err
 	}

@@ -36,7 +36,7 @@ type DirectoryCopy struct {
 	nextSearch time.Time
 	strays     map[string]bool // databases that a program has created here, and that were reported
 
-	others fileFollower
+	others *fileFollower
 }
 
 // ErrRestore marks the failed restore of a directory's database.
@@ -46,7 +46,7 @@ var errCatalogChanged = errors.New("the catalog was changed by another program")
 
 func NewDirectoryCopy(d *Directory, markUnready func()) *DirectoryCopy {
 	c := &DirectoryCopy{FileCopy: NewFileCopy(d.catalog, markUnready), Directory: d, members: map[string]*FileCopy{}}
-	c.others.Mirror = d.newMirror(c.hasDatabase)
+	c.others = newFileFollower(d.newMirror(c.hasDatabase), d.catalog.owner)
 	return c
 }
 
@@ -108,7 +108,7 @@ func (c *DirectoryCopy) readCatalog(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := c.readJournal(ctx); err != nil {
+	if err := c.others.readJournal(ctx, c.Path); err != nil {
 		return err
 	}
 	c.read = c.Dir.Position
@@ -172,7 +172,7 @@ func (c *DirectoryCopy) follow(ctx context.Context) error {
 	if err := c.readCatalog(ctx); err != nil {
 		return err
 	}
-	if err := c.followFiles(ctx); err != nil { // first, so that no reader finds a row without its file
+	if err := c.others.follow(ctx); err != nil { // first, so that no reader finds a row without its file
 		return err
 	}
 	c.reportStrays()
@@ -359,6 +359,7 @@ func (c *DirectoryCopy) Bases(replica.Position) map[string]*Base {
 
 func (c *DirectoryCopy) Close() {
 	c.FileCopy.Close()
+	c.others.close()
 	for _, m := range c.members {
 		m.Close()
 		m.Dir.Close()

@@ -58,6 +58,9 @@ func (d *File) checkWAL(e plan.Evidence) error {
 	}
 	header, _ := dbfile.ReadHeader(d.Path)
 	foreign := errkind.With(errkind.Refuse("%s was replaced by a stale copy, which %[1]s-wal would corrupt: move the -wal and -shm files away, or open the database once with sqlite3 if they were copied together", d.Path), ErrForeign)
+	if d.WasOverwritten() {
+		foreign = errkind.With(d.refuseOverwritten(), ErrForeign)
+	}
 	file, err := dbfile.CheckpointedMarker(d.Path) // fails on a half-done checkpoint, which the WAL repairs
 	if header.Rollback || err == nil && file.Revision < e.Beat.Checkpoint {
 		return foreign
@@ -111,8 +114,12 @@ func (d *File) AdviseOn(v plan.Verdict, different error) error {
 		return errkind.With(errkind.Refuse("%s is a copy that differs from the replica. The last run did not stop cleanly, so holdfast cannot tell which is newer. "+
 			"To continue with this file, run `holdfast sqlite replicate` once with --force and --exec true. If it is a stale copy, move it away to restore the replica", d.Shown), ErrUndated)
 	case v == plan.Overwritten:
-		return errkind.Refuse("%s was overwritten while in use, so it may be corrupt. Move it and its -wal and -shm files away to restore the replica. "+
-			"To go back to a backup instead, put that in their place, and run `holdfast sqlite replicate` once with --force and --exec true", d.Shown)
+		return d.refuseOverwritten()
 	}
 	return different
+}
+
+func (d *File) refuseOverwritten() error {
+	return errkind.Refuse("%s was overwritten while in use, so it may be corrupt. Move it and its -wal and -shm files away to restore the replica. "+
+		"To go back to a backup instead, put that in their place, and run `holdfast sqlite replicate` once with --force and --exec true", d.Shown)
 }

@@ -35,7 +35,7 @@ type Owner struct {
 	AfterStep   func(plan.Step)   // lets the simulator cut the power; optional
 
 	OtherFiles
-	AdoptsReplacement bool // the application has just replaced its databases, which become the newest state
+	Replacement *Replacement // that becomes the newest state; usually nil
 
 	offloading sync.Mutex
 	writeLocks map[string]*dbfile.WriteLock // by path, from a primary's last upload until the seal

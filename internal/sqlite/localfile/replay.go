@@ -136,12 +136,12 @@ func (c *DirectoryCopy) Missing(ctx context.Context, log *commitlog.Contents, en
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return tail, c.findFiles(log, end.Position)
+	return tail, c.others.readTail(log, end.Position)
 }
 
 // Replay also creates the databases that the bucket does not have yet.
 func (c *DirectoryCopy) Replay(ctx context.Context, tail Tail) error {
-	if err := c.replayFiles(ctx, tail != nil); err != nil {
+	if err := c.others.replay(ctx, tail != nil); err != nil {
 		return err
 	}
 	for name, changes := range tail {

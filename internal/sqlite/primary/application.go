@@ -106,8 +106,8 @@ func (p *Primary) startApplication() error {
 
 // applicationExited returns role.Done if the application starts again on this host.
 func (p *Primary) applicationExited(ctx context.Context, t Tenure) role.Outcome {
-	if o := p.adoptReplacements(ctx); o.Event != role.Done {
-		return o
+	if p.isBeingRestored() {
+		return p.becameUnfit(ctx, p.writer.InPlace())
 	}
 	if !t.Probation && p.restartsInPlace(ctx) {
 		return role.Outcome{}

@@ -32,7 +32,7 @@ func (p *Primary) newSender(lease time.Duration) *shipping.Sender {
 	}
 	return shipping.NewSender(shipping.Config{
 		Replica: p.host.Replica, Clock: p.host.Clock, Log: p.host.Log, Instance: p.host.Dir.Owner.Instance, Lease: p.Lease, LinkLease: lease,
-		Secure: func(ctx context.Context) (replica.Position, error) { return p.monitor.Load().secured(ctx) },
+		Secure: func(ctx context.Context) (replica.Position, error) { return p.monitor.Load().secured(ctx, false) },
 		RequireNoClaim: func(ctx context.Context) error {
 			m, began := p.monitor.Load(), time.Now()
 			next, err := p.host.Replica.Successor(ctx, m.epoch)
@@ -75,8 +75,8 @@ func (p *Primary) startShipping() {
 
 // Admit is the path of a commit. It returns once a write of the application may continue. See gate.Admit.
 func (p *Primary) Admit(w gate.Write) bool {
-	if w.Move != nil && !p.local.beforeMove(*w.Move) {
-		return true
+	if files := p.captured.Load(); files != nil {
+		files.AwaitIntact(p.sender.Admitting(), w)
 	}
 	session, mayPass := p.sender.AwaitLease()
 	if !mayPass || p.source == nil {

@@ -29,7 +29,7 @@ func (m *monitor) watchFitness(ctx, renewals context.Context, endRenewals func()
 			return
 		}
 		fitness.Observe(fault, p.host.Clock())
-		isRestoring := fault == failover.FileLost && p.moves.isWithin(secureLimit)
+		isRestoring := fault == failover.FileLost && p.isBeingRestored()
 		if fitness.Unwritable(p.host.Clock()) && !isRestoring {
 			m.setUnwritable(cause)
 		} else {
@@ -42,8 +42,7 @@ func (m *monitor) watchFitness(ctx, renewals context.Context, endRenewals func()
 		if !fitness.Resign(true, p.host.Clock()) { // the decision needs current reports
 			m.hostsNow.Send()
 		}
-		wasReplaced := fault == failover.FileLost && p.moves.hasPlaced()
-		if (p.mayResign(cause) || wasReplaced) && fitness.Resign(m.readiness().Ready, p.host.Clock()) {
+		if (p.mayResign(cause) || isRestoring) && fitness.Resign(m.readiness().Ready, p.host.Clock()) {
 			routine.Offer(m.unfit, cause)
 			leaving = true
 		}
@@ -76,13 +75,17 @@ func (p *Primary) keepsOtherDatabases() bool {
 
 // becameUnfit stops the primary so that a standby takes over. It returns role.Done if the primary stays.
 func (p *Primary) becameUnfit(ctx context.Context, cause error) role.Outcome {
-	if o := p.adoptReplacements(ctx); o.Event != role.Done {
-		return o
+	adoption := p.adoptReplacements(ctx)
+	if adoption.Event != role.Done {
+		return adoption
 	}
-	if !p.mayResign(cause) && !p.app.process.Exited() {
+	if wasRefused := adoption.Err != nil; !p.mayResign(cause) && !wasRefused {
 		return role.Outcome{}
 	}
 	p.host.Log.Error("giving up the primary role", "reason", cause)
+	if errors.Is(cause, dbfile.ErrReplaced) {
+		p.host.Log.Info("the replicated database comes back; to restore a backup instead, copy it beside the database and rename it into place")
+	}
 	o := role.Outcome{Event: role.Resigned, Err: fmt.Errorf("gave up the primary role: %w", cause)}
 	if errors.Is(cause, statedir.ErrLost) {
 		o.Event = role.StateLost

@@ -51,7 +51,6 @@ type Primary struct {
 	captured atomic.Pointer[capture.Files] // the same for other goroutines, unless the simulator has replaced it
 	app      supervised
 	guests   *guest.Guests
-	moves    moves
 
 	renewNow routine.Signal // the epoch's deleted files slow Litestream down
 

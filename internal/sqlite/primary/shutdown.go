@@ -98,7 +98,7 @@ func (p *Primary) prepareStop(app *child.Process) {
 		})
 		giveUp()
 	}()
-	if p.writer.Secure(upload) != nil { // the stop tries again, and says what is wrong
+	if p.writer.Secure(upload, true) != nil { // the stop tries again, and says what is wrong
 		return
 	}
 	p.awaitCopies()

@@ -49,7 +49,7 @@ func (p *Primary) sync(ctx, run context.Context) (replica.Position, error) {
 
 // sync uploads and then lists, while a promotion claims and then reads the files. So any later primary has that upload.
 func (m *monitor) sync(ctx context.Context) (replica.Position, error) {
-	at, err := m.secured(ctx)
+	at, err := m.secured(ctx, true)
 	if err != nil {
 		return replica.Position{}, err
 	}
@@ -61,12 +61,12 @@ func (m *monitor) sync(ctx context.Context) (replica.Position, error) {
 	return at, nil
 }
 
-// secured returns a position in the bucket that has every earlier commit.
-func (m *monitor) secured(ctx context.Context) (replica.Position, error) {
+// secured returns a position in the bucket that has every earlier commit, and withFiles every file that has been closed.
+func (m *monitor) secured(ctx context.Context, withFiles bool) (replica.Position, error) {
 	ctx, end := routine.Within(ctx, m.life)
 	defer end()
 	writer := m.primary.writer
-	if err := writer.Secure(ctx); err != nil {
+	if err := writer.Secure(ctx, withFiles); err != nil {
 		return replica.Position{}, err
 	}
 	at := replica.Position{Epoch: m.epoch.Number, TXID: writer.Count().ReadBack}

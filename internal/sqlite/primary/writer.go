@@ -46,7 +46,7 @@ type progress interface {
 	Status() replicator.Status
 	Count() replicator.Count
 	Describe(*replica.Heartbeat)
-	Secure(context.Context) error
+	Secure(ctx context.Context, withFiles bool) error
 	SawCommit() bool
 }
 

@@ -129,3 +129,17 @@ func (r *Replica) Patient() bucket.Bucket { return r.plain }
 
 // CoarseStep is the longest time between two states that compaction leaves.
 const CoarseStep = 5 * time.Minute
+
+// UnprotectedFiles are those of a directory that a failover would lack, or have in an earlier state.
+type UnprotectedFiles struct {
+	Late     int      `json:"on_their_way"`
+	Names    []string `json:"names,omitempty"`    // the first of those
+	Restless []string `json:"restless,omitempty"` // the first that do not hold still long enough to be copied
+	Lacking  []string `json:"lacking,omitempty"`  // the first that only a former primary has
+}
+
+// NewUnprotectedFiles keeps as many names as a heartbeat has room for.
+func NewUnprotectedFiles(late, restless, lacking []string) UnprotectedFiles {
+	const most = 5
+	return UnprotectedFiles{len(late), late[:min(len(late), most)], restless[:min(len(restless), most)], lacking[:min(len(lacking), most)]}
+}

@@ -66,10 +66,14 @@ type Progress struct {
 	Revision   int64      `json:"revision"`              // of the primary's file; older copies have a lower one
 	Checkpoint int64      `json:"checkpointed_revision"` // the least revision of that file without its WAL
 	Verified   []Verified `json:"verified,omitempty"`
-	Streams    []Stream   `json:"files,omitempty"`      // of a directory
-	NeedsBase  bool       `json:"linked,omitempty"`     // a restore may need the files of an earlier epoch
-	FirstTXID  uint64     `json:"first_txid,omitempty"` // earlier increments were deleted, so a listing may skip them
-	Indexed    bool       `json:"indexed,omitempty"`    // the hosts are listed in the index
+	Streams    []Stream   `json:"files,omitempty"` // of a directory
+
+	Unprotected UnprotectedFiles `json:"unprotected_files,omitzero"`
+	// Lost is since when a database of the directory has been lost. The deletions that led up to it do not count.
+	Lost      time.Time `json:"lost_at,omitzero"`
+	NeedsBase bool      `json:"linked,omitempty"`     // a restore may need the files of an earlier epoch
+	FirstTXID uint64    `json:"first_txid,omitempty"` // earlier increments were deleted, so a listing may skip them
+	Indexed   bool      `json:"indexed,omitempty"`    // the hosts are listed in the index
 }
 
 // Terms say how long another host must wait for the owner.

@@ -49,8 +49,9 @@ type Status struct {
 
 	Files []FileStatus `json:"files,omitempty"` // of a directory
 
-	DatabaseOnly bool     `json:"database_only"`                // the replica is that of a single file
-	Neighbours   []string `json:"unreplicated_files,omitempty"` // see Heartbeat.Neighbours
+	DatabaseOnly bool             `json:"database_only"`                // the replica is that of a single file
+	Neighbours   []string         `json:"unreplicated_files,omitempty"` // see Heartbeat.Neighbours
+	OtherFiles   UnprotectedFiles `json:"unprotected_files,omitzero"`
 }
 
 // statusLimit is the most that Status downloads unless it is asked to verify everything.
@@ -100,6 +101,10 @@ func (r *Replica) Status(ctx context.Context, verify bool) (Status, error) {
 		Host: e.Host, Epoch: e.Number, Lag: lag.Seconds(), Through: beat.Through, NeedsBase: beat.NeedsBase, Encrypted: r.Encrypted(), Epochs: len(h.Numbers),
 		ReplicaURL: strings.TrimSuffix(r.URL()+"/"+Dir(e.Number), "/"), Alarms: append([]Alarm{}, alarms...),
 		DatabaseOnly: !e.Directory, Neighbours: beat.Neighbours,
+	}
+	s.OtherFiles = beat.Unprotected
+	if beat.Complete {
+		s.OtherFiles = UnprotectedFiles{Lacking: beat.Unprotected.Lacking}
 	}
 	if e.Number > 0 {
 		s.State = beat.State

@@ -18,6 +18,9 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
+// filePatience is how long an upload of the databases waits for the files that were closed before it.
+const filePatience = time.Second
+
 // idleRecord is the time between two looks at the other files of a directory in which no database changes.
 const idleRecord = 250 * time.Millisecond
 
@@ -36,6 +39,7 @@ type catalog struct {
 	through time.Time // every earlier commit of every database is in the bucket
 	idle    bool      // and there is no later one
 	tree    filetree.Status
+	files   replica.UnprotectedFiles
 }
 
 // cut says that the catalog, as saved at one time, has every commit before another.
@@ -46,8 +50,9 @@ type survey struct {
 	entries []dbfile.Entry
 	// through is the time before which those cover every commit. It is zero until every database has a snapshot in this epoch.
 	through time.Time
-	idle    bool   // there is no later commit
-	noticed uint64 // every file that was closed before its commits is among so many changes
+	idle    bool      // there is no later commit
+	taken   time.Time // the first of those that wait for the same files
+	noticed uint64    // every file that was closed before its commits is among so many changes
 }
 
 func (c *catalog) update(change func()) {
@@ -104,35 +109,49 @@ func (c *catalog) extend(through time.Time) {
 	}
 }
 
-// afterFiles queues a survey, and returns the last one whose files are all in the journal.
+// afterFiles queues a survey, and returns the last one that need not wait for files any longer.
 func (c *catalog) afterFiles(next survey, stored uint64) survey {
-	const mostQueued = 256
-	n := len(c.surveys) - 1
-	if n >= mostQueued || n >= 0 && c.surveys[n].noticed == next.noticed {
-		c.surveys = c.surveys[:n]
+	now := next.taken
+	if n := len(c.surveys) - 1; n >= 0 && c.surveys[n].noticed == next.noticed {
+		next.taken, c.surveys = c.surveys[n].taken, c.surveys[:n]
 	}
 	c.surveys = append(c.surveys, next)
-	for len(c.surveys) > 1 && c.surveys[1].noticed <= stored {
+	waits := func(s survey) bool { return s.noticed > stored && now.Sub(s.taken) < filePatience }
+	for len(c.surveys) > 1 && !waits(c.surveys[1]) {
 		c.surveys = c.surveys[1:]
 	}
-	if c.surveys[0].noticed > stored {
+	if waits(c.surveys[0]) {
 		return survey{entries: c.entries()}
 	}
 	return c.surveys[0]
 }
 
-// filesObstacle says what keeps files from the bucket, or is nil.
+// filesObstacle says what keeps files from the bucket, or is nil. One that is merely large is no obstacle.
 func filesObstacle(status filetree.Status) error {
-	isBehind := status.Stored < status.Noticed
 	switch {
-	case status.Err != nil && (isBehind || status.Backlog > 0):
+	case status.Err != nil && (status.IsLate || status.Stored < status.Noticed || status.Backlog > 0):
 		return status.Err
 	case status.Backlog > 0:
 		return fmt.Errorf("%d files of the directory are still being uploaded", status.Backlog)
-	case isBehind:
-		return errors.New("files that were written before them are still being uploaded")
 	}
 	return nil
+}
+
+// unprotected reads only memory. d may be nil.
+func (d *directory) unprotected() (files replica.UnprotectedFiles) {
+	if d != nil {
+		d.catalog.update(func() { files = d.catalog.files })
+	}
+	return files
+}
+
+// reportFiles has a heartbeat sent when the first file is on its way, and when the last one has arrived.
+func (d *directory) reportFiles() {
+	files, before := replica.NewUnprotectedFiles(d.tree.Unprotected()), d.unprotected()
+	d.catalog.update(func() { d.catalog.files = files })
+	if (files.Late > 0) != (before.Late > 0) || len(files.Restless) != len(before.Restless) || len(files.Lacking) != len(before.Lacking) {
+		d.set.Primary.Changed()
+	}
 }
 
 // survey reads only memory.
@@ -216,15 +235,12 @@ func (d *directory) record() (isIdle bool) {
 	uploaded := root.replicatedThrough()
 	latest := d.survey(now)
 	tree := d.tree.Status() // afterwards, so that it has every file that was closed before those commits
-	latest.noticed = tree.Noticed
+	latest.noticed, latest.taken = tree.Noticed, now
 	ready := c.afterFiles(latest, tree.Stored)
 
 	isUrgent := set.urgent.Load() > 0
-	deletedBefore := ready.through
-	if !isUrgent { // what deletes the files may be about to delete the databases too
-		deletedBefore = deletedBefore.Add(-deleteAfter)
-	}
-	journal := d.tree.Update(deletedBefore)
+	journal := d.tree.Update(ready.through)
+	d.reportFiles()
 	var changed, isRested bool
 	c.update(func() {
 		changed = c.savedAt.IsZero() || !slices.Equal(ready.entries, c.saved) || !journal.IsEmpty()
@@ -279,7 +295,8 @@ func (d *directory) amend(status *Status, now time.Time) {
 		status.Through, status.Moved = c.through, timemath.Later(status.Moved, c.tree.Moved)
 		status.Ready = status.Ready && !c.through.IsZero()
 		cause, unreplicated = cmp.Or(c.saveErr, filesObstacle(c.tree)), c.tree.Unreplicated
-		if c.tree.Backlog > 0 && now.Sub(c.began) > maxLag {
+		isStuck := c.tree.Err != nil && now.Sub(timemath.Later(c.began, c.tree.Worked)) > maxLag
+		if c.tree.Backlog > 0 && now.Sub(c.began) > maxLag || isStuck && filesObstacle(c.tree) != nil {
 			unreplicated = filesObstacle(c.tree)
 		}
 		if !c.idle || now.Sub(c.through) > time.Second {

@@ -26,7 +26,8 @@ const CheckPeriod = 300 * time.Millisecond
 // what causes no event: a transaction that writes nothing, a lost permission, or a directory that was moved.
 type localChecks struct {
 	probe      host.DiskProbe
-	sealReader atomic.Pointer[string] // a process that connected while a file was sealed; nil or empty if there is none
+	lost       atomic.Pointer[time.Time] // since when a database has been; nil if none is
+	sealReader atomic.Pointer[string]    // a process that connected while a file was sealed; nil or empty if there is none
 
 	// Only the probe's test uses these.
 	rotation  routine.Rotation[*member]
@@ -71,7 +72,13 @@ func (s *Set) check() error {
 		lost = fmt.Errorf("%s %w", path, statedir.ErrLost)
 	}
 	s.checkLocks()
-	return worst(lost, s.Host.Disk.Writable(), layout.MayWrite(path), s.directory.inPlace(), s.checkMembers())
+	fault := worst(lost, s.Host.Disk.Writable(), layout.MayWrite(path), s.directory.inPlace(), s.checkMembers())
+	if FaultOf(fault) == failover.FileLost {
+		s.checks.lost.CompareAndSwap(nil, new(time.Now()))
+	} else {
+		s.checks.lost.Store(nil)
+	}
+	return fault
 }
 
 // checkMembers returns the worst fault of those that are awake or had one, and of the next few others.
@@ -129,8 +136,12 @@ func (c *localChecks) amend(alarms *health.Alarms) {
 
 // InPlace fails if a database or the state directory was moved or replaced.
 func (s *Set) InPlace() error {
-	if err := s.root.inPlace(); err != nil {
-		return err
+	err := s.root.inPlace()
+	if err == nil {
+		err = s.directory.inPlace()
 	}
-	return s.directory.inPlace()
+	if FaultOf(err) == failover.FileLost { // the application may have ended before the next Check
+		s.checks.lost.CompareAndSwap(nil, new(time.Now()))
+	}
+	return err
 }

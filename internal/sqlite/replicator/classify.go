@@ -191,6 +191,9 @@ func (c *classifier) isDatabase(name string, info fs.FileInfo) bool {
 	if database := layout.DatabaseOf(name); database != name {
 		c.suspect(database) // no event tells of a journal from before the start
 		owner, err := os.Stat(filepath.Join(c.root, database))
+		if layout.DatabaseName.MatchString(database) && (err == nil && owner.Size() == 0 || dbfile.IsJournal(path)) {
+			return true
+		}
 		return err == nil && owner.Mode().IsRegular() && (c.hasClaimed(database, owner) || layout.IsDatabase(filepath.Join(c.root, database)))
 	}
 	switch {
@@ -199,7 +202,7 @@ func (c *classifier) isDatabase(name string, info fs.FileInfo) bool {
 	case !layout.MayBeMember(name), !layout.NamesDatabase(name) && !c.isWritten(name):
 		return false
 	case info.Size() == 0:
-		return layout.DatabaseName.MatchString(name) && !strings.Contains(name, "/") || fileops.MayExist(path+"-journal")
+		return fileops.MayExist(path+"-journal") || fileops.MayExist(path+"-wal")
 	}
 	counters, isSQLite := dbfile.ReadCounters(path)
 	return isSQLite && !c.isPlainWith(name, info, counters)

@@ -116,9 +116,9 @@ func (d *directory) startTree(database string) error {
 	d.tree, err = filetree.Start(filetree.Config{
 		Root: h.Home, Objects: h.Objects(), Exclude: h.Exclude, Log: h.Log, Catalog: d.set.root.db,
 		IsMember: d.classifier.isClaimed, IsDatabase: d.classifier.isDatabase, IsBackup: d.classifier.isBackup, Appeared: d.classifier.appeared,
-		Force: h.Force, Deleted: h.DeletedFiles, Poll: h.FilePoll,
+		Force: h.Force, Deleted: h.DeletedFiles, Lost: h.Lost, Late: h.LateFiles, Stale: h.FoundStale.Swap(false), Poll: h.FilePoll,
 	})
-	h.DeletedFiles = nil
+	h.DeletedFiles, h.Lost, h.LateFiles = nil, time.Time{}, nil
 	return err
 }
 
@@ -221,6 +221,7 @@ func (d *directory) openMember(ctx context.Context, name string) (_ *member, err
 	m := &member{replicator: r}
 	if err := r.exclusively(func() error { return d.beginStream(m, entry) }); err != nil {
 		r.halt()
+		r.unwatch()
 		r.db.Close()
 		return nil, err
 	}
@@ -333,6 +334,7 @@ func (d *directory) drop(m *member) {
 	d.update(func() {
 		d.members = slices.DeleteFunc(slices.Clone(d.members), func(other *member) bool { return other == m })
 	})
+	r.unwatch()
 	r.db.Release()
 	d.classifier.disown(r.name)
 	_ = d.set.Host.Directory.Forget(r.name, r.file)
@@ -345,6 +347,7 @@ func (d *directory) close() (filesStored bool) {
 	}
 	d.tree.Close()
 	routine.Each(parallelOpens, d.list(), func(m *member) {
+		m.replicator.unwatch()
 		m.replicator.db.Close()
 		m.replicator.file.Dir.Close()
 	})

@@ -30,14 +30,15 @@ type rechecks struct {
 }
 
 // Secure returns once every earlier commit has been read back from the bucket, and the epoch can be restored.
-func (s *Set) Secure(ctx context.Context) error {
+// withFiles adds every other file that has been closed.
+func (s *Set) Secure(ctx context.Context, withFiles bool) error {
 	s.urgent.Add(1)
 	defer s.urgent.Add(-1)
 	recheck := func() error { return s.rechecks.shared.Do(ctx, s.recheckFiles) }
 	if s.Status().Ready { // each later file is read back by its name
 		recheck = routine.Start(recheck)
 	}
-	if err := s.directory.awaitSearch(ctx); err != nil {
+	if err := s.directory.awaitSearch(ctx, withFiles); err != nil {
 		return err
 	}
 	began := time.Now()

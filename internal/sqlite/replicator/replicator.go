@@ -37,6 +37,7 @@ type Replicator struct {
 	file *localfile.File
 	db   *dbfile.DB
 	pin  pin
+	path pathWatch
 	// checkpointed is the file's revision without its WAL when it was opened.
 	checkpointed int64
 	// replace ends the stream. A member begins its next one itself, and the root asks the primary for an epoch.
@@ -44,6 +45,7 @@ type Replicator struct {
 
 	stream     atomic.Pointer[stream]              // nil before the first one
 	litestream atomic.Pointer[litestream.Instance] // nil unless the state is running
+	lastPID    atomic.Int32                        // of Litestream, also while that closes the database
 	stalls     chan error                          // why Litestream needs a restart
 	stepNow    routine.Signal
 	stop       func() // ends supervise
@@ -62,8 +64,21 @@ func openReplicator(ctx context.Context, set *Set, name string, file *localfile.
 	r := &Replicator{set: set, name: name, file: file, stalls: make(chan error, 1), stepNow: routine.NewSignal(), stop: func() {}, busy: routine.NewLock()}
 	r.checkpointed, _ = dbfile.CheckpointedRevision(file.Path)
 	r.db, err = dbfile.Open(ctx, file.Path)
-	r.pin.db, r.pin.file = r.db, file
+	if err == nil {
+		r.pin.db, r.pin.file = r.db, file
+		r.watchPath()
+	}
 	return r, err
+}
+
+// unwatch precedes the close of the database.
+func (r *Replicator) unwatch() {
+	if r.path.end != nil {
+		r.path.end()
+	}
+	r.path.looking.Lock()
+	defer r.path.looking.Unlock()
+	r.path.isClosed = true
 }
 
 // exclusively runs a change of the state beside the supervisor.
@@ -148,6 +163,7 @@ func (r *Replicator) openLitestream() error {
 	}
 	r.state = running
 	r.litestream.Store(&instance)
+	r.lastPID.Store(int32(instance.PID()))
 	s.setLocked(false)
 	s.uploadNow.Send()
 	return nil
@@ -228,12 +244,12 @@ func (r *Replicator) step() (pause time.Duration) {
 	return pause
 }
 
-// unstick restarts a Litestream that makes no progress. It only stops one whose file was overwritten.
+// unstick restarts a Litestream that makes no progress. It only stops one whose file was replaced.
 func (r *Replicator) unstick(cause error) {
 	switch s := r.stream.Load(); {
 	case r.state != running:
 	case errors.Is(cause, dbfile.ErrReplaced):
-		r.file.Log.Warn("stopping Litestream, because the file was overwritten")
+		r.file.Log.Warn("stopping Litestream, because the file was replaced")
 		r.closeLitestream()
 		r.state = halted
 	case errors.Is(cause, errNoRoom), errors.Is(cause, dbfile.ErrBrokenWAL):
@@ -335,14 +351,4 @@ func (r *Replicator) inPlace() error {
 	r.checkOverwritten()
 	_, err := r.db.WAL()
 	return err
-}
-
-// checkOverwritten looks for a copy over the open file, and records it for the next start.
-// Litestream must then stop, because its next snapshot would put that copy into the replica.
-func (r *Replicator) checkOverwritten() {
-	r.db.CheckOverwritten()
-	if r.db.Overwritten() {
-		r.file.RecordOverwrite()
-		r.reportStall(dbfile.ErrReplaced)
-	}
 }

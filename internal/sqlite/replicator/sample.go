@@ -37,7 +37,7 @@ func (s *stream) isAsleep() (asleep bool) {
 func (s *stream) fallAsleep() {
 	var stirs uint64
 	s.update(func() { stirs = s.local.stirs })
-	if s.replicator.set.watcher.watchOnce(s.replicator.file.Path, s.stir) != nil { // the polls go on
+	if s.replicator.path.end == nil || s.replicator.set.watcher.watchOnce(s.replicator.file.Path, s.stir) != nil { // the polls go on
 		return
 	}
 	s.replicator.checkOverwritten()

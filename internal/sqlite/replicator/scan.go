@@ -290,16 +290,18 @@ func (d *directory) releaseNames() {
 	}
 }
 
-// awaitSearch returns once every database that exists now has a member, and every closed file is in the journal. d may be nil.
-func (d *directory) awaitSearch(ctx context.Context) error {
+// awaitSearch returns once every database that exists now has a member, and withFiles every closed file is in the journal. d may be nil.
+func (d *directory) awaitSearch(ctx context.Context, withFiles bool) error {
 	if d == nil {
 		return nil
 	}
 	began := time.Now()
 	d.update(func() { d.wanted = timemath.Later(d.wanted, began) })
 	d.scanNow.Send()
-	if err := d.tree.Flush(ctx, false); err != nil {
-		return err
+	if withFiles {
+		if err := d.tree.Flush(ctx, false); err != nil {
+			return err
+		}
 	}
 	var searched time.Time // the start of the first search after this call; a database that is found later is newer
 	return wait.Until(ctx, syncPoll, func() bool {

@@ -113,7 +113,9 @@ func Open(ctx context.Context, c Config) (_ *Set, err error) {
 		uploads: routine.NewTurns(parallelUploads), audits: routine.NewTurns(parallelAudits), inspections: routine.NewTurns(parallelInspections),
 		auditNow: routine.NewSignal(), needsEpoch: routine.NewSignal(), stopJobs: func() {},
 	}
+	s.watcher = newWatcher(c.Host.Log)
 	if s.root, err = openReplicator(ctx, s, "", c.Host.File); err != nil {
+		s.watcher.close()
 		return nil, err
 	}
 	s.root.replace = func() error {
@@ -123,7 +125,6 @@ func Open(ctx context.Context, c Config) (_ *Set, err error) {
 	if c.Host.Directory != nil {
 		s.directory = newDirectory(s)
 	}
-	s.watcher = newWatcher(c.Host.Log)
 	watching, stop := context.WithCancel(context.Background())
 	s.stopWatcher = stop
 	go s.watcher.run(watching, c.Host.FilePoll/2)
@@ -260,6 +261,7 @@ func (s *Set) Close(grace time.Duration) Closed {
 	}
 	s.Halt()
 	s.Litestream.Stop(grace)
+	s.root.unwatch()
 	s.stopWatcher()
 	s.watcher.close()
 	s.closed = &Closed{}
@@ -305,6 +307,10 @@ func (s *Set) Describe(beat *replica.Heartbeat) {
 	beat.Revision, beat.Verified, beat.Streams = s.root.db.Revision(), root.verified(), s.directory.describe()
 	if names := s.neighbours.Load(); names != nil {
 		beat.Neighbours = *names
+	}
+	beat.Unprotected = s.directory.unprotected()
+	if lost := s.checks.lost.Load(); lost != nil && s.directory != nil {
+		beat.Lost = *lost
 	}
 }
 

@@ -160,7 +160,7 @@ func (s *Sender) greet(conn net.Conn, h hello, host, key string, w *welcome) *Se
 // join begins a session. The caller holds s.mu.
 func (s *Sender) join(standby replica.Standby) *Session {
 	s.quorum.Join(standby)
-	s.session = &Session{sender: s, standby: standby, secret: rand.Text(), sendNow: routine.NewSignal(), rankedAt: s.Clock()}
+	s.session = &Session{sender: s, standby: standby, secret: rand.Text(), sendNow: routine.NewSignal(), rankedAt: s.Clock(), bulk: bulkWindow{bytes: firstBulk}}
 	life, end := context.WithCancel(s.life)
 	reading, endReading := context.WithCancel(s.admitting)
 	s.session.life, s.session.reading = life, reading
@@ -201,6 +201,7 @@ func (s *Session) answered(a answer) {
 	}
 	q := &s.sender.quorum
 	q.Answered(a.Flushed, min(failover.Instant(a.Ping), s.sender.Clock()))
+	s.bulk.answered(failover.Instant(a.Ping), s.sender.Clock())
 	for ; s.dropped < q.Flushed(); s.dropped++ {
 		s.bytes -= len(s.backlog[0])
 		s.backlog[0], s.backlog = nil, s.backlog[1:]

@@ -49,6 +49,7 @@ type Session struct {
 	bytes     int    // in backlog
 	confirmed uint64 // the end of the last commit that the standby's flush has released
 	unmarked  int    // appended since the last mark
+	bulk      bulkWindow
 	pingDue   bool
 	rank      Rank
 	rankedAt  failover.Instant // when rank last changed
@@ -58,8 +59,18 @@ type Session struct {
 
 // Append sends a record, and returns its sequence number. It waits while the standby is far behind.
 func (s *Session) Append(r *commitlog.Record) (sequence uint64, err error) {
+	return s.append(r, func() bool { return s.bytes < window })
+}
+
+// AppendBehind is Append for the record of a file, which commits overtake.
+func (s *Session) AppendBehind(r *commitlog.Record, isSmall bool) (sequence uint64, err error) {
+	return s.append(r, func() bool { return s.bulk.admits(s.bytes, isSmall) })
+}
+
+// append calls hasRoom under sender.mu.
+func (s *Session) append(r *commitlog.Record, hasRoom func() bool) (sequence uint64, err error) {
 	appended := s.sender.await(s.reading, func() bool {
-		if s.sender.session != s || s.sender.stopped || s.bytes >= window {
+		if s.sender.session != s || s.sender.stopped || !hasRoom() {
 			return false
 		}
 		r.Sequence = s.sender.quorum.Append()
@@ -126,13 +137,6 @@ func (s *Session) Break(cause error) {
 		}
 	})
 	s.sender.recordNow.Send()
-}
-
-// BucketAnswers reports whether the bucket takes a write now, as it must for Break to have an end.
-func (s *Session) BucketAnswers() bool {
-	ctx, cancel := context.WithTimeout(s.life, time.Second)
-	defer cancel()
-	return s.sender.Replica.Probe(ctx, "link-files") == nil
 }
 
 // Unprotect is Sender.Protect for a gap in the gate.

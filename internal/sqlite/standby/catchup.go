@@ -74,6 +74,7 @@ func (s *Standby) survey(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		s.Lost = beat.Lost
 		if beat.Alive() && time.Since(beat.Time) < beat.Timeout()/2 {
 			s.deferred = time.Time{}
 		}

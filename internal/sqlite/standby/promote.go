@@ -120,14 +120,14 @@ func (s *Standby) replay(ctx context.Context, result *failover.Promotion) error 
 	if err := s.retireLog(result); err != nil {
 		return err
 	}
-	s.FollowsStop = result.Last.State != replica.Running
+	s.Lost = result.Last.Lost
 	if err := s.copy.Replay(ctx, s.tail); err != nil {
 		return err
 	}
 	result.MissingFiles = s.MissingFiles
 	result.FilesKept = len(result.MissingFiles) == 0 && (result.Last.Complete && result.Last.FilesStored || result.Synchronous && s.Directory != nil)
 	for _, name := range result.MissingFiles {
-		s.Log.Warn("a file may be missing or incomplete; the old primary keeps its copy", "file", name, "old_primary", result.OldHost)
+		s.Log.Warn("a file is missing or out of date; the old primary has it", "file", name, "old_primary", result.OldHost)
 	}
 	return nil
 }
