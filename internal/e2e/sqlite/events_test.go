@@ -42,6 +42,15 @@ func transaction(h *host, mode, query string) (end func()) {
 	return func() { _ = db.Close() }
 }
 
+// keepOpen connects to a host's file for a while. It outlasts end, because holdfast learns of a copy only after that.
+func (f *fleet) keepOpen(h *host) (end func()) {
+	disconnect := transaction(h, "ro", "SELECT count(*) FROM t")
+	return func() {
+		time.Sleep(time.Second)
+		disconnect()
+	}
+}
+
 // events are what happens to a host. Each returns what ends it.
 var events = map[string]func(f *fleet, h *host) (undo func()){
 	"power cut": (*fleet).powerCut,
@@ -94,12 +103,14 @@ var events = map[string]func(f *fleet, h *host) (undo func()){
 		_, _ = os.RemoveAll(h.db+"-holdfast"), os.RemoveAll(h.beside(".holdfast").db)
 		return nothing
 	},
-	"cp over the file": func(f *fleet, h *host) func() {
-		f.copyFiles(f.host().insert("development").db, h.db)
+	"cp over the file": func(f *fleet, h *host) func() { // while that is open, because otherwise it is a restore
+		development := f.host().insert("development").db
+		defer f.keepOpen(h)()
+		f.copyFiles(development, h.db)
 		return nothing
 	},
-	"mv over the file": func(f *fleet, h *host) func() {
-		f.copyFiles(f.host().insert("development").db, h.db+".tmp")
+	"mv over the file": func(f *fleet, h *host) func() { // of a download that has failed
+		f.check(os.WriteFile(h.db+".tmp", []byte("404 Not Found"), 0o600))
 		f.check(os.Rename(h.db+".tmp", h.db))
 		return nothing
 	},

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"encoding/binary"
 	"net/http"
 	"os"
@@ -470,7 +471,7 @@ func (f *fleet) asNobody(t *testing.T) *fleet {
 	f.copyFiles(f.self, dir)
 	f.self, f.user = filepath.Join(dir, filepath.Base(f.self)), &syscall.Credential{Uid: nobody, Gid: nobody}
 	f.check(os.Chmod(filepath.Dir(dir), 0o755))
-	f.giveAway(dir, filepath.Dir(f.log), f.jobs)
+	f.giveAway(dir, filepath.Dir(f.log), cmp.Or(f.jobs, dir))
 	return f
 }
 

@@ -81,6 +81,9 @@ func TestMain(m *testing.M) {
 // serve is an application that outlasts errors, as a web server does. It connects to each database anew for each commit.
 func serve(paths []string) {
 	times, _ := os.OpenFile(os.Getenv("COMMIT_LOG"), os.O_APPEND|os.O_WRONLY, 0)
+	if faults := os.Getenv("INDEX_FAULTS"); faults != "" {
+		go keepIndex(filepath.Dir(paths[0]), faults)
+	}
 	for i := range 20000 {
 		value := fmt.Sprintf("%d/%d", os.Getpid(), i)
 		var err error

@@ -77,6 +77,13 @@ func (a checkpointed) remove(suffixes ...string) {
 	}
 }
 
+// overwriteWhileOpen copies the backup over a file that a program has open, which is no restore.
+func (a checkpointed) overwriteWhileOpen() {
+	defer transaction(a.host, "ro", "SELECT count(*) FROM t")()
+	a.copyFiles(a.backup, a.db)
+	a.answers("/health", 503, "overwritten")
+}
+
 // resumed requires that the last run uploaded no snapshot.
 func (a checkpointed) resumed() {
 	a.Helper()
@@ -109,8 +116,7 @@ func TestRestartBesideANewConnection(t *testing.T) {
 func TestRestartAfterAnOverwrite(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	withCheckpointedPrimary(t, func(a checkpointed) {
-		a.copyFiles(a.backup, a.db)
-		a.answers("/health", 503, "overwritten")
+		a.overwriteWhileOpen()
 		a.check(a.cmd.Process.Signal(syscall.SIGTERM))
 		a.exits(3, "could not be uploaded")
 		a.run(4, "was overwritten", a.replicating("true")...)
@@ -130,8 +136,7 @@ func TestNoSnapshotOfAnOverwrittenFile(t *testing.T) {
 	withCheckpointedPrimary(t, func(a checkpointed) {
 		a.await("a time between two snapshots", func() bool { return time.Now().Second() > 2 && time.Now().Second() < 55 })
 		a.exec("CREATE TABLE latest (x)").await("the upload", func() bool { return a.status().Lag == 0 })
-		a.copyFiles(a.backup, a.db)
-		a.answers("/health", 503, "overwritten")
+		a.overwriteWhileOpen()
 		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + 3*time.Second)))
 		a.restore().has("a b ")
 	}, "--retention", "1s")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -25,6 +26,13 @@ func (h *host) order(script string) {
 	h.await("the application's script", func() bool { return present(h.beside("../done").db) })
 }
 
+// inNode returns a command that closes the database, puts the backup in its place, and goes on with that at once.
+func inNode(before, place string) string {
+	return fmt.Sprintf(`node -e "const open = () => new (require('node:sqlite').DatabaseSync)('storage/app.db', {timeout: 5000})
+		let db = open(); db.exec('SELECT * FROM t; %s'); db.close(); %s('backup.db', 'storage/app.db')
+		db = open(); try { db.exec('SELECT * FROM t') } catch {}; setTimeout(() => db.close(), 300)" &`, before, place)
+}
+
 func TestApplicationRestoresItsOwnBackup(t *testing.T) {
 	const (
 		backUp = `sqlite3 storage/app.db "VACUUM INTO 'backup.db'"`
@@ -40,15 +48,23 @@ func TestApplicationRestoresItsOwnBackup(t *testing.T) {
 		"over a single file":         {fourFiles[:1], backUp, overIt, "a "},
 		"by a copy over it":          {fourFiles[:2], backUp, "cp backup.db storage/app.db", "a "},
 		"by a new copy":              {fourFiles[:1], backUp, "rm storage/app.db; cp backup.db storage/app.db", "a "},
+		"after moving it aside":      {fourFiles[:1], backUp, "mv storage/app.db old.db; " + overIt, "a "},
+		"by Node's copyFile":         {fourFiles[:1], backUp, inNode("", "fs.copyFileSync"), "a "},
+		"after a checkpoint":         {fourFiles[:2], backUp, inNode("PRAGMA wal_checkpoint", "fs.copyFileSync"), "a "},
+		"by Node's rename":           {fourFiles[:2], backUp, inNode("", "fs.renameSync"), "a "},
 		"with the state of one file": {fourFiles[:1], "cp -a storage backup", "mkdir old; mv storage/* old; mv backup/* storage; rm -r old", "a "},
 		"from elsewhere":             {fourFiles[:1], `sqlite3 backup.db "` + schema + `INSERT INTO t VALUES (1, 'x')"`, overIt, "x "},
 		"that is damaged":            {fourFiles[:2], backUp + "; dd if=/dev/zero of=backup.db bs=4096 seek=1 count=4 conv=notrunc", overIt, "a b "},
+		"that is empty":              {fourFiles[:1], "sqlite3 backup.db VACUUM", overIt, "a b "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name != "as PocketBase does" {
 				testenv.SkipUnlessLong(t)
 			}
 			testenv.Program(t, "sqlite3")
+			if strings.Contains(c.restore, "node -e") {
+				c.restore = "'" + testenv.Program(t, "node") + "'" + strings.TrimPrefix(c.restore, "node")
+			}
 			f := onDirectory(t).fleet(c.files...)
 			f.command = obeying
 			a, isDirectory := f.add().insert("a"), len(c.files) > 1
@@ -59,15 +75,10 @@ func TestApplicationRestoresItsOwnBackup(t *testing.T) {
 			a.order("touch storage/app.db; " + c.backUp)
 			a.put("uploads/b", "b")
 			insert := `sqlite3 -cmd '.timeout 5000' storage/app.db "INSERT INTO t (value) VALUES ('b')"`
-			if strings.HasPrefix(c.restore, "rm ") { // a deletion does not wait for the bucket
-				a.order(insert)
-				a.run(0, "", "sync", f.path(a))
-				insert = "true"
-			}
+			a.run(0, "", "sync", f.path(a))
 			a.order(insert + "; " + c.restore)
-			replaced := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 			if c.rows == "a b " {
-				a.logged("has put a damaged database in place")
+				a.logged("cannot be the newest state")
 				f.primary(a).has(c.rows)
 				return
 			}
@@ -78,13 +89,18 @@ func TestApplicationRestoresItsOwnBackup(t *testing.T) {
 			if strings.Contains(b.output(), "application started") {
 				t.Error("the standby has taken over")
 			}
+			replaced := "--to-time=" + regexp.MustCompile(`--to-time ([\w:.-]+)`).FindStringSubmatch(a.output())[1]
+			old := f.restoredFiles(replaced)
+			if kept, _ := filepath.Glob(a.db + ".old-*[0-9]"); len(kept) > 0 {
+				old.has("a ")
+				a.beside(filepath.Base(kept[0])).has("a b ")
+			} else {
+				old.has("a b ")
+			}
 			if !isDirectory {
-				f.restored(replaced).has("a b ")
 				return
 			}
 			b.mirrors(a.otherFiles())
-			old := f.restoredDirectory(replaced)
-			old.has("a b ")
 			if old.contentsOf("uploads/b") != "b" {
 				t.Error("the old state lacks an upload")
 			}
@@ -137,4 +153,43 @@ func TestApplicationOfReplicateRestoresItsOwnBackup(t *testing.T) {
 	f.await("a second start", func() bool { return strings.Count(a.output(), "application started") > 1 })
 	a.healthy().insert("c").stop()
 	f.restored().has("a c ")
+}
+
+// Nobody knows who has replaced a file, so a person's restore counts like the application's.
+func TestAnotherProgramRestoresABackup(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, flags := range map[string][]string{"with an application": {"--exec", "sleep 1000"}, "without one": nil} {
+		t.Run(name, func(t *testing.T) {
+			s := onDirectory(t)
+			a, backup := s.host().insert("a").replicate(flags...).healthy(), s.host().db
+			a.exec("VACUUM INTO '"+backup+"'").insert("b").run(0, "", "sync", a.db)
+			before := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+			s.copyFiles(backup, a.db)
+			a.logged("epoch=2")
+			a.healthy().insert("c").stop()
+			s.restored().has("a c ")
+			s.restored(before).has("a b ")
+		})
+	}
+}
+
+// A signal can interrupt a call that the filter traps, and few programs repeat an open or a rename.
+func TestSignalsInterruptNoOpenOrRename(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet(fourFiles[:2]...)
+	f.command = obeying
+	a := f.launch(f.add().insert("a")).healthy()
+	a.order(`/usr/bin/python3 -c "
+import ctypes, os, signal
+libc, failed = ctypes.CDLL(None), 0
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.0001, 0.0001)
+for i in range(5000):
+    fd = libc.open(b'storage/new', os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    failed += fd < 0 or libc.close(fd) < 0 or libc.rename(b'storage/new', b'storage/file') < 0
+signal.setitimer(signal.ITIMER_REAL, 0)
+print(failed)" >failed`)
+	if failed := a.contentsOf("../failed"); failed != "0\n" {
+		t.Errorf("calls that have failed: %s", failed)
+	}
 }

@@ -26,10 +26,11 @@ func eachSeed(t *testing.T, n uint64, test func(t *testing.T, seed uint64)) {
 // standby has received must stay, and whenever status says ready, a standby must take over.
 // A commit of the application or of exec must be in the database, unless a user had destroyed its file and plain
 // Litestream loses it too. A commit of any other process may also be in a kept file after a fault.
+// In a directory, the application also writes large files, open files and lock files, and checks them at each start.
 func TestHistories(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		random, names := rand.New(rand.NewPCG(seed, 45)), slices.Sorted(maps.Keys(events))
-		f := onS3(t, s3test.Start).fleet(fourFiles[:1+seed%2]...)
+		f := onS3(t, s3test.Start).fleet(fourFiles[:1+seed%2]...).withIndex()
 		f.store.Change(func(b *s3test.Behaviour) { b.Draw(random) })
 		f.diskMB, f.withToken = 64, seed/2%2 == 1
 		f.startLarge(2+random.IntN(2), min(int(seed%3), 1)*2) // large enough for a base, or not
@@ -71,7 +72,7 @@ func TestEventsThatEndangerCommits(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(eventFates)) {
 		for layout, files := range layouts {
 			t.Run(name+"/"+layout, func(t *testing.T) {
-				f := onS3(t, s3test.Start).fleet(files...)
+				f := onS3(t, s3test.Start).fleet(files...).withIndex()
 				f.diskMB = 64
 				f.start(2)
 				y := f.withForeignWriters().withControl()

@@ -17,12 +17,13 @@ import (
 func TestTroubleWithOneFileCostsTheOthersNothing(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, fault := range map[string]func(a *host) error{
-		"replaced": func(a *host) error {
-			return os.Rename(a.beside("other.tmp").insert("new").db, a.beside("other.db").db)
-		},
-		"replaced by a stale copy of itself": func(a *host) error {
-			a.beside("other.db").exec("VACUUM INTO '" + a.beside("other.tmp").db + "'")
+		"replaced by a file that is no database": func(a *host) error {
+			a.put("other.tmp", "404 Not Found")
 			return os.Rename(a.beside("other.tmp").db, a.beside("other.db").db)
+		},
+		"replaced by a truncated copy of itself": func(a *host) error {
+			a.beside("other.db").exec("VACUUM INTO '" + a.beside("other.tmp").db + "'")
+			return errors.Join(os.Truncate(a.beside("other.tmp").db, 8192), os.Rename(a.beside("other.tmp").db, a.beside("other.db").db))
 		},
 		"replaced by a copy of another file while open": func(a *host) error {
 			db := a.beside("other.db").open("rw")

@@ -41,9 +41,11 @@ func TestHugeFileGoesThroughTheBucket(t *testing.T) {
 	a.put("../huge", "")
 	f.check(os.Truncate(a.beside("../huge").db, size))
 	f.check(os.Rename(a.beside("../huge").db, a.beside("huge").db))
-	a.logged("huge is larger than 256 MB")
 	f.commit()
-	a.await("the standby's return", func() bool { return strings.Count(a.output(), "commits wait for a standby") > 1 })
+	a.run(0, "", "sync", f.path(a), "--timeout", patience.String())
+	if strings.Contains(a.output(), givesUpLog) {
+		t.Error("the file has cost the standby")
+	}
 	a.kill()
 	f.holds(f.primary(a), f.commits())
 	if info, err := os.Stat(b.beside("huge").db); err != nil || info.Size() != size {

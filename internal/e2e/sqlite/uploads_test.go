@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -197,6 +198,8 @@ func TestFilesFollowTheirDirectory(t *testing.T) {
 	a.put(".hidden", "3")
 	a.put("travel-journal", "4")
 	a.put("empty", "")
+	a.put("empty.db", "")
+	a.put("travel.db-journal", "Day 1: we have arrived.")
 	a.put("big", strings.Repeat("0123456789", 900_000))
 	s.check(os.Chmod(a.beside("old/one").db, 0o400))
 	s.check(os.Mkdir(a.beside("vacant").db, 0o750))
@@ -244,6 +247,9 @@ func TestFailoverNamesTheFileThatItCosts(t *testing.T) {
 	unfinished, err := os.Create(a.beside("unfinished").db)
 	f.check(err)
 	defer unfinished.Close()
+	defer routine.Background(t.Context(), func(ctx context.Context) {
+		routine.Every(ctx, 20*time.Millisecond, func() { _, _ = unfinished.Write(make([]byte, 4096)) })
+	})()
 	f.commit()
 	f.commit()
 	var answered []string
@@ -252,7 +258,7 @@ func TestFailoverNamesTheFileThatItCosts(t *testing.T) {
 	}
 	f.commit()
 	a.kill()
-	f.primary(a).logged(`a file may be missing or incomplete; the old primary keeps its copy" file=unfinished`)
+	f.primary(a).logged(`a file is missing or out of date; the old primary has it" file=unfinished`)
 	if lacking := b.lacksUploads(answered); len(lacking) > 0 || present(b.beside("unfinished").db) {
 		t.Errorf("it lacks the files of %q, or has one that was open", lacking)
 	}

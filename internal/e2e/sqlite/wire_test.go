@@ -21,7 +21,8 @@ type wire struct {
 	listener *net.TCPListener
 	target   string
 	silent   atomic.Bool
-	delay    atomic.Int64 // of each read, in nanoseconds
+	delay    atomic.Int64           // of each read, in nanoseconds
+	uplink   atomic.Pointer[uplink] // nil without a limit
 
 	mu    sync.Mutex
 	reset context.CancelFunc // closes the connections so far
@@ -73,6 +74,9 @@ func (w *wire) pump(ctx context.Context, to, from net.Conn) {
 	for buffer := make([]byte, 64<<10); ; {
 		n, readErr := from.Read(buffer)
 		time.Sleep(time.Duration(w.delay.Load()))
+		if u := w.uplink.Load(); u != nil {
+			u.carry(n)
+		}
 		for w.silent.Load() && ctx.Err() == nil {
 			time.Sleep(10 * time.Millisecond)
 		}

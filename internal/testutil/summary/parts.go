@@ -123,7 +123,8 @@ var parts = map[string]part{
 		{"encryption, cost and disk space", in("e2e/sqlite", "EncryptedFailover EncryptionCoversOtherFiles SteadyPair VacuumNeedsTwiceTheDatabase")},
 		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
-			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
+			AnotherProgramRestoresABackup SignalsInterruptNoOpenOrRename
+			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket FailoverDoesNotWaitForALargeFile EncryptionCoversUploads`)},
 		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
 			DatabasePastTheLimit RenamedTenantSurvivesItsPrimary TenantDeletedInAnOutageStaysDeleted LostTenantCostsTheOthersNothingInAnOutage`)},
 		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
