@@ -45,11 +45,11 @@ func decodeRow(data []byte) (Row, error) {
 	return r, nil
 }
 
-// displayText is a statement on one line, without literals and comments, and at most statementLength
+// displayText is a statement on one line, without values and comments, and at most statementLength
 // characters long. A long list of columns goes first, because the tables and conditions say more.
 func displayText(raw string) string {
 	const longColumns = 120
-	text := strings.Join(strings.Fields(withoutLiterals(raw)), " ")
+	text := strings.Join(strings.Fields(withoutValues(raw)), " ")
 	columns, rest, hasFrom := strings.Cut(text, " FROM ")
 	first, _, isList := strings.Cut(columns, ", ")
 	if hasFrom && isList && len(columns) > longColumns && strings.HasPrefix(first, "SELECT ") {

@@ -116,7 +116,7 @@ func (a *assessor) maintenance() {
 	}
 	s := long[0]
 	a.report(hazard{cause: CauseLongStatement, advice: "Let it finish, or move it to a quieter time.",
-		text: fmt.Sprintf("Maintenance has been running for %s (pid %d, application %s, role %s): %s", Age(s.TransactionS), s.PID, cmp.Or(s.Application, "unnamed"), s.User, strings.TrimSuffix(s.Statement, ";"))})
+		text: fmt.Sprintf(maintenanceLead+"%s (pid %d, application %s, role %s): %s", Age(s.TransactionS), s.PID, cmp.Or(s.Application, "unnamed"), s.User, strings.TrimSuffix(s.Statement, ";"))})
 }
 
 // statementAdvice names the usual reason why such a statement is slow.
@@ -185,3 +185,6 @@ func (a *assessor) preparedTransactions() {
 	}
 	a.report(hazard{cause: CausePrepared, acute: true, text: text, subjects: []string{preparedSubject}, advice: preparedAdvice})
 }
+
+// maintenanceLead begins the only text of a finding that quotes a statement.
+const maintenanceLead = "Maintenance has been running for "

@@ -271,7 +271,7 @@ func (c *collector) addTexts(ctx context.Context) {
 	}
 	for _, r := range c.ev.End.Views[view] {
 		if t, ok := texts[r.Text("queryid")]; ok {
-			r["query"] = withoutLiterals(t)
+			r["query"] = withoutValues(t)
 		}
 	}
 }

@@ -81,6 +81,7 @@ func readPeriods(r io.Reader, visit func(Period)) (count int, err error) {
 		if in.Decode(&p) != nil {
 			return count, nil //nolint:nilerr // the same
 		}
+		p.maskValues()
 		for i, s := range p.Statements {
 			if s.Text != "" {
 				texts[s.Ref] = s.Text

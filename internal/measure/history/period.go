@@ -56,6 +56,19 @@ type Period struct {
 	Missing []string `json:"missing,omitempty"`
 }
 
+// maskValues removes the values that the files and the members of release 1.1 have in utility statements.
+func (p *Period) maskValues() {
+	for i := range p.Statements {
+		p.Statements[i].MaskValues()
+	}
+	for i := range p.Incidents {
+		p.Incidents[i].MaskValues()
+	}
+	if p.Busiest != nil {
+		p.Busiest.MaskValues()
+	}
+}
+
 // A Point has the sums and the peaks of one step.
 type Point struct {
 	Unix         int64              `json:"time"`
@@ -195,6 +208,7 @@ func (s *sum) result() Period {
 func Merge(q Request, answers ...Period) Period {
 	s := newSum(q.Span, q.step())
 	for _, p := range answers {
+		p.maskValues()
 		s.add(p)
 	}
 	return s.result()

@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -219,4 +220,33 @@ func BenchmarkFourteenDays(b *testing.B) {
 		check(b, err)
 	}
 	b.ReportMetric(float64(sizeOf(b, st.Dir))/(1<<20), "MB")
+}
+
+// Release 1.1 has stored these values, and its members still answer with them.
+func TestStoredValuesAreMasked(t *testing.T) {
+	t.Parallel()
+	const statement = `SET app.user = "alice@example.com"`
+	old := func() Period {
+		p := window(epoch, time.Minute, statement, `SET app.user = alice`, `SET app.user = "alice@exa…`)
+		i := lockIncident(p.Span, 1)
+		i.Sessions[0].Statement = statement
+		i.Text = "Maintenance has been running for 1 min (pid 7, application psql, role app): " + statement + "; VACUUM t"
+		p.Incidents, p.Busiest = []Incident{i}, &i
+		return p
+	}
+	st, q := &Store{Dir: t.TempDir()}, Request{Span{epoch, epoch.Add(time.Hour)}}
+	check(t, st.Append(old()))
+	check(t, st.Close())
+	read, err := st.Read(q)
+	check(t, err)
+	for source, p := range map[string]Period{"file": read, "member": Merge(q, old())} {
+		text, err := json.Marshal(p)
+		check(t, err)
+		if bytes.Contains(text, []byte("alice")) || !bytes.Contains(text, []byte("VACUUM t")) {
+			t.Errorf("from a %s: %s", source, text)
+		}
+		if len(p.Statements) != 1 || p.Statements[0].Text != "SET app.user = ?" || p.Statements[0].Calls != 3 {
+			t.Errorf("from a %s: %+v", source, p.Statements)
+		}
+	}
 }
