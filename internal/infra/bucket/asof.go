@@ -103,6 +103,7 @@ func (p *past) under(ctx context.Context, prefix string) (map[string]version, er
 // Its memory follows the result, not the number of old versions.
 func (b *s3Bucket) versionsAt(ctx context.Context, prefix string, at, horizon time.Time) (map[string]version, error) {
 	result, open := map[string]version{}, map[string]version{}
+	last := "" // the highest key so far. NextKeyMarker is opaque.
 	pages := s3.NewListObjectVersionsPaginator(b.client, &s3.ListObjectVersionsInput{Bucket: &b.name, Prefix: &prefix})
 	for pages.HasMorePages() {
 		page, err := send(ctx, b, "list the versions in", prefix, func() (*s3.ListObjectVersionsOutput, error) { return pages.NextPage(ctx) })
@@ -111,19 +112,21 @@ func (b *s3Bucket) versionsAt(ctx context.Context, prefix string, at, horizon ti
 		}
 		for _, e := range page.Versions { // newest first, which decides within one second
 			key, modified := aws.ToString(e.Key), aws.ToTime(e.LastModified)
+			last = max(last, key)
 			if v := open[key]; !modified.After(at) && (v.Key == "" || modified.After(v.Modified)) {
 				open[key] = version{Object{key, aws.ToInt64(e.Size), modified}, aws.ToString(e.VersionId), v.deleted}
 			}
 		}
 		for _, e := range page.DeleteMarkers {
 			key, deleted := aws.ToString(e.Key), aws.ToTime(e.LastModified)
+			last = max(last, key)
 			if v := open[key]; !deleted.After(at) && deleted.After(v.deleted) {
 				v.deleted = deleted
 				open[key] = v
 			}
 		}
 		for key, v := range open {
-			if pages.HasMorePages() && key >= aws.ToString(page.NextKeyMarker) {
+			if pages.HasMorePages() && key == last {
 				continue // the next page may have more of its entries
 			}
 			delete(open, key)

@@ -4,6 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -62,6 +65,44 @@ func TestAsOfOnCeph(t *testing.T) {
 		}
 		if err := past.Delete(ctx, "later"); !errors.Is(err, bucket.ErrPast) {
 			t.Errorf("a deletion in the past: %v", err)
+		}
+	}
+}
+
+// A store may put anything into NextKeyMarker. MinIO appends to the key.
+func TestAsOfWithOpaqueMarkers(t *testing.T) {
+	const pageSize, versions = 2, 5
+	keys, newest := []string{"a", "b", "c"}, time.Now().Add(-time.Minute).UTC()
+	for _, suffix := range []string{"", "[minio_cache:v2,return:]"} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !r.URL.Query().Has("versions") {
+				fmt.Fprint(w, r.URL.Query().Get("versionId"))
+				return
+			}
+			first, _ := strconv.Atoi(r.URL.Query().Get("version-id-marker"))
+			next := min(first+pageSize, versions*len(keys))
+			fmt.Fprintf(w, "<ListVersionsResult><IsTruncated>%t</IsTruncated><NextKeyMarker>%s</NextKeyMarker><NextVersionIdMarker>%d</NextVersionIdMarker>",
+				next < versions*len(keys), keys[(next-1)/versions]+suffix, next)
+			for i := first; i < next; i++ {
+				age := time.Duration(i%versions) * time.Second
+				fmt.Fprintf(w, "<Version><Key>%s</Key><VersionId>%s</VersionId><LastModified>%s</LastModified></Version>", keys[i/versions], age, newest.Add(-age).Format(time.RFC3339))
+			}
+			fmt.Fprint(w, "</ListVersionsResult>")
+		}))
+		t.Cleanup(server.Close)
+		past, err := bucket.OpenAsOf(t.Context(), optionsFor(t, server), time.Now())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, key := range keys {
+			body, err := past.Get(t.Context(), key)
+			if err != nil {
+				t.Fatal(err)
+			}
+			age, err := io.ReadAll(body)
+			if err := errors.Join(err, body.Close()); err != nil || string(age) != "0s" {
+				t.Errorf("with the suffix %q, %s is %s older than its newest version: %v", suffix, key, age, err)
+			}
 		}
 	}
 }
