@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -261,6 +262,40 @@ func TestPromotionEndsABackup(t *testing.T) {
 		t.Errorf("backup of a standby that was promoted: %v", err)
 	}
 	equal(t, "backups", len(w.catalog().Backups), 1)
+}
+
+// pg_backup_stop returns a standby's minRecoveryPoint. That moves only when a page is written, and
+// may stand still in a crashed primary that has restarted as a standby.
+func TestStandbyBackupEndsAtItsReplayPosition(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for _, timeline := range []xlog.Timeline{1, 2} {
+		t.Run(fmt.Sprint("timeline ", timeline), func(t *testing.T) {
+			w := newWorld(newSite(t))
+			w.addStandby()
+			source := w.primary.seedStandby()
+			source.sql("ALTER SYSTEM SET bgwriter_lru_maxpages = 0", "SELECT pg_reload_conf()")
+			w.primary.sql("CHECKPOINT")
+			source.catchUp(w.primary)
+			var replayed xlog.LSN
+			b, err := w.tryBackUp(source, false, meanwhile{whileReading, func() {
+				if timeline == 2 {
+					w.standby.catchUp(w.primary)
+					w.promoteStandby()
+					w.ship()
+					source.sql("ALTER SYSTEM SET primary_conninfo = '"+w.primary.DSN()+"'", "SELECT pg_reload_conf()")
+				}
+				w.primary.write("during the backup")
+				replayed = w.primary.lsn()
+				source.catchUp(w.primary)
+			}})
+			check(t, err)
+			if b.EndLSN < replayed || b.EndTimeline != timeline {
+				t.Errorf("the backup ends at %s on timeline %d, but its standby had replayed up to %s", b.EndLSN, b.EndTimeline, replayed)
+			}
+			w.primary.shipped()
+			w.restores(w.primary.ledger())
+		})
+	}
 }
 
 // An increment that follows the WAL has its parent's pages, and one that compares all pages does not.

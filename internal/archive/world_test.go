@@ -69,7 +69,8 @@ func (w *world) tryBackUp(member *server, incremental bool, events ...meanwhile)
 	}
 	// The events run on this goroutine, which alone may fail the test.
 	happened, resume := make(chan func()), make(chan struct{})
-	o := basebackup.Options{SwitchWAL: w.primary.SwitchWAL, Incremental: incremental, Repaired: w.repaired, Member: member.Socket, Jobs: 1}
+	switchWAL := func(ctx context.Context) error { return w.primary.SwitchWAL(ctx) } // an event may replace the primary
+	o := basebackup.Options{SwitchWAL: switchWAL, Incremental: incremental, Repaired: w.repaired, Member: member.Socket, Jobs: 1}
 	o.Progress = func(p archiveapi.Progress) {
 		if len(events) > 0 && events[0].when(p) {
 			happened <- events[0].do

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -160,17 +161,42 @@ func (s *session) stop(ctx context.Context) error {
 	if lsn, timeline, _ := wal.ParseLabel(s.label); (position{xlog.LSN(lsn), timeline}) != s.begin {
 		return fmt.Errorf("the backup did not begin at %s on timeline %d: take another", s.begin.LSN, s.begin.Timeline)
 	}
-	var replayed xlog.Timeline // 0 on a primary
+	var replayed xlog.LSN
+	var recovered xlog.Timeline // 0 on a primary
 	var inRecovery bool
-	if err := s.conn.QueryRow(ctx, "SELECT min_recovery_end_timeline, pg_is_in_recovery() FROM pg_control_recovery()").Scan(&replayed, &inRecovery); err != nil {
-		return fmt.Errorf("find the backup's last timeline: %w", err)
+	if err := s.conn.QueryRow(ctx, recoverySQL).Scan(&replayed, &recovered, &inRecovery); err != nil {
+		return fmt.Errorf("find the backup's end: %w", err)
 	}
 	if inRecovery != s.standby {
 		return errPromoted
 	}
 	s.end.Timeline = s.begin.Timeline
-	if replayed > s.begin.Timeline {
-		s.end.Timeline = s.timelineAt(s.end.LSN, replayed)
+	if !s.standby {
+		return nil
+	}
+	// The server has returned its minRecoveryPoint, which a crashed primary that restarts as a standby
+	// may fail to advance. No page is newer than the replay position.
+	s.end.LSN = max(s.end.LSN, replayed)
+	newest, err := s.newestTimelineWith(s.end.LSN - 1)
+	if err != nil {
+		return fmt.Errorf("find the backup's last timeline: %w", err)
+	}
+	if last := max(recovered, newest); last > s.begin.Timeline {
+		s.end.Timeline = s.timelineAt(s.end.LSN, last)
 	}
 	return nil
+}
+
+const recoverySQL = `SELECT coalesce(pg_last_wal_replay_lsn() - '0/0', 0)::int8, min_recovery_end_timeline, pg_is_in_recovery() FROM pg_control_recovery()`
+
+// newestTimelineWith returns the highest timeline that has a segment for lsn in pg_wal, or 0.
+// No SQL function shows the timeline that a standby replays.
+func (s *session) newestTimelineWith(lsn xlog.LSN) (newest xlog.Timeline, err error) {
+	files, err := os.ReadDir(s.walFile(""))
+	for _, f := range files {
+		if segment, ok := wal.ParseSegment(f.Name(), s.segmentSize); ok && segment.Start <= lsn && lsn < segment.End {
+			newest = max(newest, segment.Timeline)
+		}
+	}
+	return newest, err
 }
