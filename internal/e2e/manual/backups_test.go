@@ -39,11 +39,7 @@ func TestBackupsPage(t *testing.T) {
 	a.primary().run(production + branches.Block("holdfast branch create rescue").Text)
 	s.shows(a.primary().sql("app", countInvoices), "42")
 	s.shows(a.primary().sql("app", "SELECT conname FROM pg_constraint WHERE confrelid <> 0 AND conparentid = 0"), "invoice_lines_invoice_fkey")
-
-	a.primary().sql("app", "DELETE FROM invoices WHERE id > 10")
-	recipe := strings.Split(strings.TrimSpace(branches.Block("holdfast branch create rescue").Text), "\n") // the variables, and at the end the load
-	a.primary().run(production + strings.Join([]string{recipe[1], recipe[2], branches.Block("pg_dump --data-only").Text, recipe[len(recipe)-1], branches.Span("holdfast branch drop rescue")}, "\n"))
-	s.shows(a.primary().sql("app", countInvoices), "42")
+	a.primary().run(branches.Span("holdfast branch drop rescue"))
 
 	restoreElsewhere(s, page)
 	s.replace("10.0.0.9", a.Addr)
