@@ -22,7 +22,8 @@ func newSQLiteExecCmd(env command.Env) *cobra.Command {
 		Use:   "exec DB -- COMMAND [ARGUMENT...]",
 		Short: "Run a cron job or a console on the primary, and skip it elsewhere",
 		Long: `Run COMMAND if this host is the primary of DB. Its commits wait for the standby, as the application's do.
-On any other host, do nothing and exit with 0, so that every host can have the same cron job.
+If another host is the primary, do nothing and exit with 0, so that every host can have the same cron job.
+Wait through a start or a handover. Exit with 4 if holdfast is stopped here, or sees no primary for two minutes.
 
 The exit code is that of COMMAND. If the host stops being the primary meanwhile, COMMAND is stopped and the exit code is 4.`,
 		Example: `  holdfast sqlite exec storage/ -- ./send-invoices
@@ -67,7 +68,7 @@ func execResult(env command.Env, path string, err error) error {
 		return nil
 	case errors.Is(err, sqlite.ErrNotPrimary):
 		if command.IsTerminal(env.Stdin) {
-			fmt.Fprintf(env.Stderr, "Skipped: this host is not the primary of %s.\n", path)
+			fmt.Fprintf(env.Stderr, "Skipped: another host is the primary of %s.\n", path)
 		}
 		return nil
 	case errors.Is(err, sqlite.ErrPrimaryEnded):

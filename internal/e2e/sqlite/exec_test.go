@@ -1,9 +1,13 @@
 package sqlite
 
 import (
+	"fmt"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -53,8 +57,31 @@ func TestExecRunsOnlyOnThePrimary(t *testing.T) {
 	}
 	skips(b)
 	a.stop()
-	skips(a)
-	f.primary(a).run(0, "promoted", "exec", b.db, "--", "echo", "promoted")
+	b.run(0, "promoted", "exec", b.db, "--", "echo", "promoted") // it waits for the handover
+	a.run(4, "holdfast is not running", "exec", a.db, "--", "true")
+}
+
+// The standby still has a fresh heartbeat of the dead primary.
+func TestExecWaitsThroughAFailover(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	hosts := f.start(3)
+	for _, h := range hosts[1:] {
+		if code, stdout, stderr := h.try("exec", h.db, "--", "echo", "ran"); code != 0 || stdout+stderr != "" {
+			t.Errorf("beside a primary: exit %d: %s%s", code, stdout, stderr)
+		}
+	}
+	f.dieInSilence(hosts[0])
+	outputs := make(chan string)
+	for _, h := range hosts[1:] {
+		go func() {
+			code, stdout, stderr := h.try("exec", h.db, "--", "echo", "ran")
+			outputs <- fmt.Sprint(code, stdout, stderr)
+		}()
+	}
+	if got := []string{<-outputs, <-outputs}; !slices.Contains(got, "0ran\n") || !slices.Contains(got, "0") {
+		t.Errorf("one host should run the job, and one skip it: %q", got)
+	}
 }
 
 func TestExecLosesNothing(t *testing.T) {
@@ -105,7 +132,7 @@ func (f *fleet) startExecJob(h *host, ledger string) foreignWriter {
 	var runs sync.WaitGroup
 	runs.Go(func() {
 		for {
-			_ = h.command(f.Context(), args...).Run() // the ledger has its outcome
+			runUntilStopped(h.command(f.Context(), args...), stop) // the ledger has its outcome
 			select {
 			case <-stop:
 				return
@@ -116,4 +143,37 @@ func (f *fleet) startExecJob(h *host, ledger string) foreignWriter {
 	end := sync.OnceFunc(func() { close(stop); runs.Wait() })
 	f.Cleanup(end)
 	return foreignWriter{end: end, kill: end}
+}
+
+// runUntilStopped runs a command of `sqlite exec`. If that still waits for a primary when stop is closed, it ends the wait.
+func runUntilStopped(cmd *exec.Cmd, stop <-chan struct{}) {
+	out, err := cmd.StdoutPipe()
+	if err != nil || cmd.Start() != nil {
+		return
+	}
+	began := make(chan struct{})
+	go func() {
+		_, _ = out.Read(make([]byte, 1)) // the job prints before it commits
+		close(began)
+	}()
+	select {
+	case <-began:
+	case <-stop:
+		select {
+		case <-began:
+		case <-time.After(time.Second):
+			_ = cmd.Process.Signal(syscall.SIGTERM)
+		}
+	}
+	_ = cmd.Wait()
+}
+
+// A standby of `follow` learns from the bucket that the primary lives.
+func TestExecOnAFollower(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onDirectory(t)
+	a := s.host().insert("a").replicate().healthy()
+	b := s.host().follow().healthy()
+	b.run(0, "", "exec", b.db, "--", "false")
+	a.run(1, "", "exec", a.db, "--", "false")
 }

@@ -30,8 +30,11 @@ type PrimaryView struct {
 	Alarms  []replica.Alarm
 	Stopped bool // it has said so
 	Down    bool // or its heartbeats have ended
-	Link    *replica.Link
-	Alone   bool // it runs, and has not taken a lease yet
+	Running bool // it is neither stopping nor stopped
+	// WrittenAfter is the last look that found an earlier heartbeat, so it needs no clock of another host. Record sets it.
+	WrittenAfter time.Time
+	Link         *replica.Link
+	Alone        bool // it runs, and has not taken a lease yet
 }
 
 func (u *Upstream) View() PrimaryView {
@@ -44,9 +47,14 @@ func (u *Upstream) View() PrimaryView {
 func (u *Upstream) Record(v PrimaryView) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if !v.Read.Before(u.last.Read) {
-		u.last = v
+	if v.Read.Before(u.last.Read) {
+		return
 	}
+	v.WrittenAfter = u.last.WrittenAfter
+	if u.last.Stamp != "" && v.Stamp != u.last.Stamp {
+		v.WrittenAfter = u.last.Read
+	}
+	u.last = v
 }
 
 // ReadPrimary reads the heartbeat of the current epoch.
@@ -61,7 +69,8 @@ func (n *Host) ReadPrimary(ctx context.Context, current *replica.Epoch, began ti
 	stamp, beat := beat.Stamp(), n.AsHeard(beat)
 	n.Upstream.Record(PrimaryView{
 		Read: began, Stamp: stamp, Owner: current.Owner, Alarms: replica.PrimaryAlarms(current, beat),
-		Stopped: beat.State == replica.Stopped, Down: !beat.Alive(), Link: beat.Link, Alone: beat.Alone() && beat.Alive(),
+		Stopped: beat.State == replica.Stopped, Down: !beat.Alive(), Running: beat.State == replica.Running,
+		Link: beat.Link, Alone: beat.Alone() && beat.Alive(),
 	})
 	return beat, nil
 }
@@ -95,10 +104,18 @@ func (n *Host) WatchPrimary(ctx context.Context) {
 		if !n.Joined.Load() || n.PrimaryIsSteady() || n.CurrentHealth().Role == replica.RolePrimary || began.Sub(n.Upstream.View().Read) < n.overdueSurvey() {
 			return
 		}
-		if h, err := n.Replica.History(ctx); err == nil && h.Current != nil {
-			_, _ = n.ReadPrimary(ctx, h.Current, began) // the role reports trouble with the bucket
-		}
+		_ = n.lookAtPrimary(ctx, began) // the role reports trouble with the bucket
 	})
+}
+
+// lookAtPrimary updates n.Upstream, if there is a current epoch.
+func (n *Host) lookAtPrimary(ctx context.Context, began time.Time) error {
+	h, err := n.Replica.History(ctx)
+	if err != nil || h.Current == nil {
+		return err
+	}
+	_, err = n.ReadPrimary(ctx, h.Current, began)
+	return err
 }
 
 // amendStarting adds the loss of another host's primary to the health of a host that has no role yet.
@@ -118,4 +135,25 @@ func (n *Host) amendStarting(h *health.Health) {
 func (n *Host) HearsPrimary() bool {
 	s := n.Receiver.State()
 	return s.Met && n.Clock()-max(s.Heard, s.Greeted) < failover.MinLease/2
+}
+
+// SawPrimaryElsewhere reports whether another host has shown within that time that it runs as the primary.
+// An older sign may be the last one of a dead host.
+func (n *Host) SawPrimaryElsewhere(ctx context.Context, within time.Duration) bool {
+	if n.CurrentHealth().Role != replica.RoleStandby {
+		return false
+	}
+	link, since := n.Receiver.State(), time.Now().Add(-within)
+	heard := link.Met && n.Clock()-max(link.Heard, link.Greeted) < within
+	if n.PrimaryIsSteady() {
+		return heard
+	}
+	if time.Since(n.Upstream.View().Read) > min(within, n.Timing().Heartbeat/2) {
+		if err := n.lookAtPrimary(ctx, time.Now()); err != nil {
+			return heard
+		}
+	}
+	v := n.Upstream.View()
+	isAlive := heard || v.WrittenAfter.After(since)
+	return isAlive && v.Running && v.Owner.Node != n.Dir.Owner.Node
 }
