@@ -241,6 +241,13 @@ func (c *client) enter(b *backend, moved bool) bool {
 
 // answer passes on one of the backend's messages.
 func (c *client) answer(b *backend, kind byte, size int) error {
+	if kind == 'N' {
+		if body, _ := b.peek(size); isUnconfirmedCommit(body) { // a plain error would read as a rollback
+			e := ownError(outcomeUnknown, "the commit was cancelled while it waited for a standby, so its outcome is unknown: it is visible now, but a failover may lose it; connect again")
+			b.fatal.Store(e)
+			return e
+		}
+	}
 	var instead []byte
 	if strings.IndexByte("123CEGISTZnst", kind) >= 0 {
 		var body []byte

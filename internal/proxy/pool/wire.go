@@ -153,6 +153,7 @@ func parseStartup(packet []byte) (map[string]string, error) {
 const (
 	protocolViolation     = "08P01"
 	connectionFailure     = "08006"
+	outcomeUnknown        = "08007"
 	notSupported          = "0A000"
 	unknownStatement      = "26000"
 	notAuthorized         = "28000"
@@ -186,6 +187,12 @@ func hasCode(err error, code string) bool {
 // isFatal reports whether the start of an ErrorResponse ends the session.
 func isFatal(body []byte) bool {
 	return bytes.HasPrefix(body, []byte("SFATAL\x00")) || bytes.Contains(body, []byte("\x00VFATAL\x00"))
+}
+
+// isUnconfirmedCommit reports whether a NoticeResponse says that a commit has stopped waiting for the standbys.
+// It goes by the routine, because the text may be translated.
+func isUnconfirmedCommit(body []byte) bool {
+	return bytes.Contains(body, []byte("\x00RSyncRepWaitForLSN\x00"))
 }
 
 func decodeError(body []byte) *sqlError {
