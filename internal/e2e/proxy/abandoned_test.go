@@ -3,6 +3,7 @@ package proxy
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -43,6 +44,30 @@ func TestCancelledCommitIsNoSuccess(t *testing.T) {
 		}
 	}
 	expect(t, mustConnect(t, p.Listen, ""), "DO $$BEGIN RAISE WARNING 'canceling wait for synchronous replication'; END$$; SELECT count(*) FROM t", "3")
+}
+
+// An interrupted CREATE INDEX CONCURRENTLY leaves an invalid index, which IF NOT EXISTS then accepts.
+func TestMigrationOutlivesItsClient(t *testing.T) {
+	c, server := startOne(t)
+	unpooled, n := c.Address(), c.Primary()
+	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--direct-listen", unpooled)
+	routes := map[string]string{"direct": server, "unpooled": unpooled, "pooled": p.Listen}
+	writer := mustConnect(t, server, "")
+	for name := range routes {
+		mustQuery(t, writer, "CREATE TABLE "+name+" (id int)")
+	}
+	mustQuery(t, writer, "BEGIN; LOCK direct, unpooled, pooled IN ROW EXCLUSIVE MODE") // each build waits for this
+	for name, address := range routes {
+		conn := mustConnect(t, address, "")
+		mustQuery(t, conn, "SELECT pg_advisory_lock_shared(1)")
+		conn.Exec(t.Context(), "CREATE INDEX CONCURRENTLY ON "+name+" (id)") // nobody reads the answer
+		awaitRow(c, n, "SELECT FROM pg_index WHERE indrelid = 'public."+name+"'::regclass")
+		_ = conn.Conn().Close()
+	}
+	time.Sleep(7 * time.Second) // a periodic check of the clients would end the builds
+	mustQuery(t, writer, "COMMIT")
+	awaitRow(c, n, "SELECT WHERE NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objid = 1)")
+	expect(t, writer, "SELECT coalesce(string_agg(indexrelid::regclass::text, ' '), '') FROM pg_index WHERE NOT indisvalid", "")
 }
 
 // awaitRow waits until a superuser's query in the database app has a result.

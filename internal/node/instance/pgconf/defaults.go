@@ -16,10 +16,11 @@ import (
 )
 
 // deadClientDefaults free the locks of a client whose host has died, within two minutes. Keepalives
-// find an idle one, the timeout one that an answer was sent to, and the check one whose statement still runs.
+// find an idle one, and the timeout one that an answer was sent to. client_connection_check_interval
+// stays off: it would end a running statement, and leave the index of CREATE INDEX CONCURRENTLY invalid.
 var deadClientDefaults = []managedSetting{
 	{name: "tcp_keepalives_idle", value: "15"}, {name: "tcp_keepalives_interval", value: "5"}, {name: "tcp_keepalives_count", value: "4"},
-	{name: "tcp_user_timeout", value: "55s"}, {name: "client_connection_check_interval", value: "5s", since: 14},
+	{name: "tcp_user_timeout", value: "55s"},
 }
 
 // replayDefaults let replay read more blocks ahead. A promotion waits for replay, which is one process.
