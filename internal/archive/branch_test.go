@@ -112,3 +112,29 @@ func TestBranchOutlivesTheLossOfItsPort(t *testing.T) {
 	check(t, rival.Close())
 	s.holdfast(0, "is running", "branch", "start", "chosen")
 }
+
+// With its user mappings, a branch could write to other production systems.
+func TestBranchDropsUserMappings(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	p := s.initdb().startShipping(ship.Config{})
+	const mapping = "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER billing FOREIGN DATA WRAPPER w; CREATE USER MAPPING FOR PUBLIC SERVER billing; CREATE USER MAPPING FOR CURRENT_USER SERVER billing"
+	p.sql(mapping, "CREATE DATABASE closed")
+	p.in("closed", mapping)
+	p.sql("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+	p.backup(p)
+	t.Cleanup(func() { _ = branch.Store(s.dir+"/branches").Drop(context.Background(), "trial") })
+	for _, c := range []struct{ flag, warning, mappings string }{
+		{"--keep-user-mappings=false", "user mappings of closed, postgres were dropped", "0\n"},
+		{"--keep-user-mappings", "", "2\n"},
+	} {
+		var b branch.Branch
+		out := s.holdfast(0, c.warning, "branch", "create", "trial", "--replace", "--port", strconv.Itoa(testenv.Port(t)), "--json", c.flag)
+		check(t, json.Unmarshal([]byte(out), &b))
+		const count = "SELECT count(*) FROM pg_user_mappings"
+		equal(t, "closed admits connections", s.run("psql", b.DSN, "-XAtc", "SELECT datallowconn FROM pg_database WHERE datname = 'closed'"), "f\n")
+		s.run("psql", b.DSN, "-Xc", "ALTER DATABASE closed ALLOW_CONNECTIONS true")
+		equal(t, "mappings", s.run("psql", b.DSN, "-XAtc", count), c.mappings)
+		equal(t, "mappings in closed", s.run("psql", strings.Replace(b.DSN, "/postgres?", "/closed?", 1), "-XAtc", count), c.mappings)
+	}
+}

@@ -24,6 +24,8 @@ type Options struct {
 	// Accept can keep a restore from replacing an earlier branch. It may be nil.
 	Accept func(restore.Result) error
 
+	KeepMappings bool // leave the user mappings, with which foreign tables reach other servers
+
 	Scrub  map[string][]byte // the user's SQL, by database
 	Listen string            // an IP address in place of 127.0.0.1; it needs Scrub
 	// Program is the path of holdfast. With it, a scrubbed branch gets a systemd unit.
@@ -35,6 +37,9 @@ type Options struct {
 func (s Store) Create(ctx context.Context, a *archive.Archive, name string, o Options) (Branch, error) {
 	if o.Listen != "" && len(o.Scrub) == 0 {
 		return Branch{}, fmt.Errorf("%w: --listen needs --scrub, because the copy has production's data and passwords", restore.ErrInvalid)
+	}
+	if o.KeepMappings && len(o.Scrub) > 0 {
+		return Branch{}, fmt.Errorf("%w: a scrubbed branch cannot keep user mappings, because they hold production's passwords: create others in the script", restore.ErrInvalid)
 	}
 	home, err := s.makeHome(name, o.Replace)
 	if err != nil {

@@ -39,8 +39,8 @@ type scrubber struct {
 	warnings []string
 }
 
-// run leaves a stopped data directory that holds only what may be shown.
-func (s *scrubber) run(ctx context.Context, dataDir string) (err error) {
+// run starts the server, takes the steps, and stops it.
+func (s *scrubber) run(ctx context.Context, dataDir string, steps ...func(context.Context) error) (err error) {
 	if s.server, err = s.install.Start(ctx, dataDir); err != nil {
 		return err
 	}
@@ -48,8 +48,7 @@ func (s *scrubber) run(ctx context.Context, dataDir string) (err error) {
 	if err := s.server.AwaitReady(); err != nil {
 		return err
 	}
-	// The links to other servers go first, so that the user's SQL cannot change production through them.
-	for _, step := range []func(context.Context) error{s.cutLinks, s.dropOtherDatabases, s.runScripts, s.replacePasswords} {
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -123,8 +122,7 @@ func (s *scrubber) cutLinks(ctx context.Context) error {
 				`SELECT pg_catalog.format('ROLLBACK PREPARED %L', gid) FROM pg_catalog.pg_prepared_xacts WHERE database = pg_catalog.current_database()`,
 				`SELECT pg_catalog.format('DROP SUBSCRIPTION %I', subname) FROM pg_catalog.pg_subscription
 					WHERE subdbid = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())`,
-				`SELECT pg_catalog.format('DROP USER MAPPING FOR %s SERVER %I', CASE umuser WHEN 0 THEN 'PUBLIC' ELSE pg_catalog.quote_ident(usename) END, srvname)
-					FROM pg_catalog.pg_user_mappings`,
+				dropMappingsSQL,
 				`SELECT 'VACUUM FULL pg_catalog.pg_user_mapping'`)
 		})
 		if err != nil {

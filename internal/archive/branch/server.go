@@ -58,17 +58,25 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, options Optio
 		return err
 	}
 	defer func() { _ = data.Close() }()
-	if err := restore.AllowLocalAccess(in, data, string(superuser)); err != nil || len(options.Scrub) == 0 {
+	if err := restore.AllowLocalAccess(in, data, string(superuser)); err != nil || options.KeepMappings {
 		return err
 	}
 	s := &scrubber{install: in, superuser: string(superuser), scripts: options.Scrub}
+	if len(options.Scrub) == 0 {
+		if err := s.run(ctx, b.Dir, s.dropMappings); err != nil {
+			return fmt.Errorf("drop the user mappings, which --keep-user-mappings would skip: %w", err)
+		}
+		b.Warnings = append(b.Warnings, s.warnings...)
+		return nil
+	}
 	if s.password, err = b.password(); err != nil {
 		return err
 	}
 	if o.Progress != nil {
 		o.Progress(archiveapi.Progress{Phase: "scrubbing"})
 	}
-	if err := s.run(ctx, b.Dir); err != nil {
+	// The links to other servers go first, so that the user's SQL cannot change production through them.
+	if err := s.run(ctx, b.Dir, s.cutLinks, s.dropOtherDatabases, s.runScripts, s.replacePasswords); err != nil {
 		return err
 	}
 	b.Logins, b.Warnings, b.Resume = s.logins, append(b.Warnings, s.warnings...), nil

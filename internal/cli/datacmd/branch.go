@@ -47,7 +47,7 @@ func newBranchCmd(env command.Env) *cobra.Command {
 		Use:   "branch",
 		Short: "Run writable copies of a database from its archive",
 		Long: `A branch is a full copy of the database that runs on another port of this host.
-It never writes to the archive, and its subscriptions and scheduled jobs are off.
+It never writes to the archive. Its subscriptions and scheduled jobs are off, and its user mappings are dropped.
 
 Branches live in --dir, $HOLDFAST_BRANCHES, /var/lib/holdfast-branches for root,
 or ~/.local/share/holdfast/branches.`,
@@ -127,6 +127,7 @@ func (f *branchFlags) createCmd() *cobra.Command {
 	recovery.RegisterAcceptLoss(cmd)
 	cmd.Flags().Uint16Var(&port, "port", 0, "`port` on 127.0.0.1 (default: the first free one from 5500)")
 	cmd.Flags().BoolVar(&o.Replace, "replace", false, "replace the branch of this name, once the new one is ready")
+	cmd.Flags().BoolVar(&o.KeepMappings, "keep-user-mappings", false, "let foreign tables read and write the same servers as production")
 	cmd.Flags().StringArrayVar(&scrub, "scrub", nil, "run SQL before anybody can connect, as `DATABASE=FILE`; repeatable")
 	cmd.Flags().StringVar(&listen, "listen", "", "with --scrub: listen on this `IP[:PORT]`")
 	return cmd
