@@ -77,7 +77,7 @@ func (j *job) claimExisting(ctx context.Context) error {
 		}
 		return nil
 	})
-	return cmp.Or(err, checkSpace(j.Dir, need))
+	return cmp.Or(err, j.checkSpace(need))
 }
 
 var errOpened = errors.New("the object opens")

@@ -58,15 +58,21 @@ func checkEmpty(dir string) error {
 	return err
 }
 
-func checkSpace(dir string, need int64) error {
+func (j *job) checkSpace(need int64) error {
+	dir := j.Dir
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
 		return fmt.Errorf("check the free space of %s: %w", dir, err)
 	}
-	if free := int64(st.Bavail * uint64(st.Bsize)); free < need {
-		return fmt.Errorf("%w in %s: the restore needs %d MB, and %d MB are free", ErrNoSpace, dir, need>>20+1, free>>20)
+	free := max(int64(st.Bavail*uint64(st.Bsize))-j.KeepFree, 0)
+	if free >= need {
+		return nil
 	}
-	return nil
+	err := fmt.Errorf("%w in %s: the restore needs %d MB, and %d MB are free", ErrNoSpace, dir, need>>20+1, free>>20)
+	if j.KeepFree > 0 {
+		return fmt.Errorf("%w beside the %d MB for a member's reserve; choose another disk", err, j.KeepFree>>20)
+	}
+	return err
 }
 
 // claimDir takes a directory for a tablespace, or for OID 0 the data. It must be empty, unless a

@@ -22,7 +22,7 @@ func (j *job) claim(ctx context.Context) error {
 	if err := j.claimTablespaces(ctx); err != nil || len(j.dirs) > 1 { // tablespaces may be on other disks
 		return err
 	}
-	return checkSpace(j.Dir, j.backup.Size+3*int64(j.backup.SegmentSize))
+	return j.checkSpace(j.backup.Size + 3*int64(j.backup.SegmentSize))
 }
 
 // extract puts the base backup into the claimed directories.

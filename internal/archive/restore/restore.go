@@ -38,6 +38,8 @@ type Options struct {
 	Settings         map[string]string // for postgresql.auto.conf
 	PauseJobs        bool              // turn off subscriptions and schedulers; only for Run
 
+	KeepFree int64 // bytes on the disk of Dir that belong to a member, and do not count as free
+
 	BinDir   string // default: found by the backup's major version
 	OSUser   string // who owns the result when root restores; default postgres
 	Jobs     int    // objects extracted in parallel; default: the CPUs, from 2 to 8
@@ -278,7 +280,7 @@ func (j *job) fillWAL(ctx context.Context) error {
 	start, end := j.backup.BeginLSN, j.stream.Segment(j.stop).Start
 	h := j.history.Before(end)
 	j.result.EndLSN, j.result.Timeline = end, h.Timeline()
-	if err := checkSpace(j.Dir, int64(end-start)); err != nil {
+	if err := j.checkSpace(int64(end - start)); err != nil {
 		return err
 	}
 	if err := j.writeHistory(h); err != nil {

@@ -23,7 +23,7 @@ import (
 // configured returns the node.yaml that stands in for --from.
 func (f *Location) configured() (*config.Node, error) {
 	const hint = "name the archive with --from URL/CLUSTER, as in --from s3://bucket/prefix/shop"
-	file := localnode.ConfigFile(f.Env, f.config)
+	file := f.ConfigFile()
 	if file == "" {
 		return nil, errors.New(hint + ", or give a member's node.yaml with --config")
 	}
@@ -146,3 +146,6 @@ func (f *Location) MemberSocket(a *archive.Archive) string {
 	}
 	return filepath.Join(dir, ".s.PGSQL."+port)
 }
+
+// ConfigFile returns the node.yaml that the user has named or this host has, or "".
+func (f *Location) ConfigFile() string { return localnode.ConfigFile(f.Env, f.config) }

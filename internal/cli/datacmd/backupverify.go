@@ -1,6 +1,7 @@
 package datacmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 )
 
@@ -44,7 +46,16 @@ Exit code 2 means that a check could not run.`,
 			}
 			var done func()
 			o.Progress, done = archiveflags.Progress(env)
-			v, err := restore.Verify(cmd.Context(), a, o)
+			var v archive.Verification
+			verify := func(ctx context.Context) (err error) {
+				v, err = restore.Verify(ctx, a, o)
+				return err
+			}
+			if checksumsOnly {
+				err = verify(cmd.Context())
+			} else {
+				err = localnode.SpareReserves(cmd.Context(), env, from.ConfigFile(), o.Dir, &o.Options, verify)
+			}
 			from.Tell(cmd.Context(), a, backup.OpRefresh)
 			done()
 			if errors.Is(err, restore.ErrNotRecorded) {

@@ -3,6 +3,7 @@ package datacmd
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"net/netip"
@@ -22,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 )
@@ -108,7 +110,11 @@ func (f *branchFlags) createCmd() *cobra.Command {
 			}
 			var done func()
 			o.Restore.Progress, done = archiveflags.Progress(f.env)
-			b, err := f.store().Create(cmd.Context(), a, args[0], o)
+			var b branch.Branch
+			err = localnode.SpareReserves(cmd.Context(), f.env, from.ConfigFile(), string(f.store()), &o.Restore, func(ctx context.Context) (err error) {
+				b, err = f.store().Create(ctx, a, args[0], o)
+				return err
+			})
 			done()
 			if refused != nil {
 				return err

@@ -1,6 +1,7 @@
 package datacmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cli/archiveflags"
 	"github.com/holdfast-db/holdfast/internal/cli/command"
+	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/text/shellword"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
@@ -58,7 +60,11 @@ With --delta, it overwrites a stopped data directory of that cluster; after a fa
 			var done func()
 			o.Progress, done = archiveflags.Progress(env)
 			defer debug.SetGCPercent(debug.SetGCPercent(archive.GCPercent))
-			restored, err := restore.Run(cmd.Context(), a, o)
+			var restored restore.Result
+			err = localnode.SpareReserves(cmd.Context(), env, from.ConfigFile(), o.Dir, &o, func(ctx context.Context) (err error) {
+				restored, err = restore.Run(ctx, a, o)
+				return err
+			})
 			done()
 			if err != nil {
 				return archiveflags.WithExitCode(err)

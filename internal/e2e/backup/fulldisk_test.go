@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -342,6 +343,46 @@ func TestRunawayStatementsEndBeforeTheDiskIsFull(t *testing.T) {
 	}
 	c.verify()
 	stopReading()
+}
+
+// The copies would fit on the disk, but not above the member's reserve.
+func TestCopiesLeaveTheReserve(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newSmallDisks(t, "required", 700)
+	n := c.Standbys()[0]
+	dir := filepath.Join(c.disk(n), "copies")
+	c.must(os.Mkdir(dir, 0o755))
+	t.Cleanup(func() { n.Run("branch", "drop", "trial", "--dir", dir) })
+	commands := [][]string{
+		{"restore", "--to", dir + "/restored"},
+		{"backup", "verify", "--scratch", dir},
+		{"branch", "create", "trial", "--dir", dir, "--port", fmt.Sprint(testenv.Port(t))},
+	}
+	refuse := func(args ...string) {
+		t.Helper()
+		if r := n.Run(args...); r.Code != 4 || !strings.Contains(r.Stderr, "member's reserve") {
+			t.Errorf("%q: %s", args, r)
+		}
+		if left, _ := os.ReadDir(dir); len(left) > 0 {
+			t.Fatalf("%q has left %v", args, left)
+		}
+	}
+	n.MustRun(commands[1]...)
+
+	script := filepath.Join(c.Dir, "grow.sql") // the backup's size does not show this
+	c.must(os.WriteFile(script, []byte("CREATE TABLE public.big AS SELECT repeat(md5(generate_series(1, 100000000)::text), 30)"), 0o644))
+	refuse(append(commands[2], "--scrub", "app="+script)...)
+
+	var disk diskspace.Disk
+	var err error
+	disk.Free, disk.Size, err = diskspace.Stat(dir)
+	c.must(err)
+	c.must(os.WriteFile(filepath.Join(c.disk(n), "filler"), make([]byte, disk.Free-disk.Low()-20<<20), 0o600))
+	for _, args := range commands {
+		refuse(args...)
+	}
+	n.MustRun("backup", "verify", "--scratch", dir, "--checksums-only")
+	c.verify()
 }
 
 // Another program takes all the space, on every member.
