@@ -345,6 +345,37 @@ func TestRunawayStatementsEndBeforeTheDiskIsFull(t *testing.T) {
 	stopReading()
 }
 
+// A parallel query keeps its temporary files in a directory, which pg_ls_tmpdir does not list.
+func TestParallelSpillEndsOnlyItsOwnSession(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newSmallDisks(t, "required", 700)
+	c.must(c.app("CREATE TABLE public.seeds AS SELECT n, repeat(md5(n::text), 30) AS body FROM generate_series(1, 3000) n", "ANALYZE public.seeds",
+		"CREATE VIEW public.pairs AS SELECT n, copy AS body FROM public.seeds, unnest(array_fill(body, ARRAY[3000])) copy"))
+	bystander, err := c.connect()
+	c.must(err)
+	slept := make(chan error, 1)
+	go func() {
+		_, err := bystander.Exec(context.Background(), "SELECT pg_sleep(600)")
+		slept <- err
+	}()
+	const parallel = `SET parallel_setup_cost = 0; SET min_parallel_table_scan_size = 0; SET enable_mergejoin = off;
+		SET join_collapse_limit = 1; SET from_collapse_limit = 1; SET jit = off`
+	const join = "SELECT count(*) FROM public.pairs x JOIN public.pairs y USING (body)"
+	plan, err := c.Primary().Query("app", parallel, "EXPLAIN "+join)
+	if !strings.Contains(fmt.Sprint(plan), "Parallel Hash") {
+		t.Fatalf("the join is not parallel: %s, %v", plan, err)
+	}
+	err = c.app(parallel, join)
+	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != "57P01" {
+		t.Errorf("got %v, want the session to be ended", err)
+	}
+	c.must(bystander.PgConn().CancelRequest(t.Context()))
+	if pg, ok := errors.AsType[*pgconn.PgError](<-slept); !ok || pg.Code != "57014" {
+		t.Errorf("another session got %v", pg)
+	}
+	c.verify()
+}
+
 // The copies would fit on the disk, but not above the member's reserve.
 func TestCopiesLeaveTheReserve(t *testing.T) {
 	testenv.SkipUnlessLong(t)

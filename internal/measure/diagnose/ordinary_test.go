@@ -38,7 +38,7 @@ func ordinary(t *testing.T, bin string) {
 		name string
 		run  func(*testing.T, *server)
 	}{
-		{"empty", truthEmpty}, {"light load", truthLightLoad}, {"blocker", truthBlocker}, {"spill", truthSpill}, {"denied", truthDenied},
+		{"empty", truthEmpty}, {"light load", truthLightLoad}, {"blocker", truthBlocker}, {"spill", truthSpill}, {"parallel spill", truthParallelSpill}, {"denied", truthDenied},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s.T = t
@@ -102,6 +102,24 @@ func truthSpill(t *testing.T, s *server) {
 		}
 		end()
 		s.awaitSessions(0, "pg_terminate_backend(pid) IS NOT NULL")
+	}
+}
+
+// The files of a parallel hash join are in a directory of their own.
+func truthParallelSpill(t *testing.T, s *server) {
+	s.Exec("CREATE TABLE wide AS SELECT n, md5(n::text) AS body FROM generate_series(1, 300000) n", "ANALYZE wide")
+	end := s.load("-f", s.script("SET work_mem = '1MB'; SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET enable_mergejoin = off;\n"+
+		"SELECT count(pg_sleep(60 + length(a.body || b.body))::text) FROM wide a JOIN wide b USING (n);"))
+	defer end()
+	watcher := s.connect()
+	s.until("the join sleeps", func() bool {
+		var sleeps bool
+		err := watcher.QueryRow(t.Context(), "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')").Scan(&sleeps)
+		return err == nil && sleeps
+	})
+	d := s.diagnose(1200 * time.Millisecond)
+	if !strings.Contains(fmt.Sprint(d.Traps), "in use now") {
+		t.Errorf("%+v", d.Traps)
 	}
 }
 

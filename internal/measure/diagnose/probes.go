@@ -72,12 +72,14 @@ func probes() []probe {
  FROM pg_catalog.pg_stat_user_tables t JOIN pg_catalog.pg_class c ON c.oid = t.relid ORDER BY t.n_dead_tup DESC NULLS LAST LIMIT 20`},
 		scanProbe, statisticsProbe,
 		{name: "temporary files", sql: `SELECT jsonb_build_object('bytes', sum(size))::text FROM pg_catalog.pg_ls_tmpdir()`},
+		parallelFilesProbe,
 		{name: "tablespaces", once: true, sql: `SELECT jsonb_build_object('name', spcname)::text FROM pg_catalog.pg_tablespace WHERE oid >= 16384`},
 	}
 }
 
 const catalogQuery = `SELECT c.relname::text FROM pg_catalog.pg_class c
  WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'v' AND (c.relname LIKE 'pg\_stat\_%' OR c.relname IN ('pg_replication_slots', 'pg_prepared_xacts'))
+ UNION ALL SELECT 'pg_ls_dir' WHERE has_function_privilege('pg_catalog.pg_ls_dir(text, bool, bool)', 'EXECUTE') AND has_function_privilege('pg_catalog.pg_stat_file(text, bool)', 'EXECUTE')
  UNION ALL SELECT 'function pg_catalog.' || proname FROM pg_catalog.pg_proc WHERE proname = '` + postgres.StatementsFunction + `' AND pronamespace = 11
  UNION ALL SELECT 'function ' || quote_ident(n.nspname) || '.pg_stat_statements' FROM pg_catalog.pg_extension e JOIN pg_catalog.pg_namespace n ON n.oid = e.extnamespace
  WHERE e.extname = 'pg_stat_statements'`
