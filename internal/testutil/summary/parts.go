@@ -38,7 +38,8 @@ var parts = map[string]part{
 		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
 		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
 		{"the pool", in("e2e/proxy", `PooledSessionsKeepTheirDefaults PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect PooledPipelines
-			PoolKeepsSessionsApart DrainsKeepTheirPromise PoolStreamsLongMessages PoolReadsTheCatalogRarely FullPoolAdmitsTenantsTogether`)},
+			PoolKeepsSessionsApart DrainsKeepTheirPromise PoolStreamsLongMessages PoolReadsTheCatalogRarely FullPoolAdmitsTenantsTogether
+			CancelledCommitIsNoSuccess MigrationOutlivesItsClient`)},
 		{"the proxy", in("e2e/proxy", "HealthBeforeAClientFails ReadPort Applications")},
 		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
 		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
@@ -63,16 +64,16 @@ var parts = map[string]part{
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
 		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
-			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow`)},
+			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow ParallelSpillEndsOnlyItsOwnSession CopiesLeaveTheReserve`)},
 		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
-		{"restore targets", in("archive", "Restore TablespacesAndBranch IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
+		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
 		{"increments from the WAL", in("archive", `ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps
-			BackupTrapsCatchMutations PromotionEndsABackup SuspicionFollowsTheWAL IncrementOfASecondFile`)},
+			BackupTrapsCatchMutations PromotionEndsABackup StandbyBackupEndsAtItsReplayPosition SuspicionFollowsTheWAL IncrementOfASecondFile`)},
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
 		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
 		{"other tools", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive RestoreWithoutHoldfast")},
@@ -95,7 +96,7 @@ var parts = map[string]part{
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
-			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
+			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecWaitsThroughAFailover ExecOnAFollower ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
 		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
 		{"readiness rests on proof", in("e2e/sqlite", `PlantedBugsOfTheGateAreCaught ApplicationThatBypassesTheGateIsNotReady CronJobKeepsReadinessAndIsNotCalledSafe
 			UncoveredDatabaseEndsReadiness ExportsAndBackupsAreCoveredAsPlainFiles ExcludedAndReadDatabasesKeepReadiness EncryptedDatabaseEndsReadiness`)},
