@@ -55,6 +55,29 @@ func TestExistingRoles(t *testing.T) {
 	s.require("in another database", s.onTarget("SHOW search_path"), "one, public")
 }
 
+// TestImportedDatabaseIsAnApplications imports for an owner that the cluster has created, and for a new one.
+func TestImportedDatabaseIsAnApplications(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t, 0)
+	s.createImportRole()
+	here := func(sql string) string { return s.Primary().Exec(s.database, sql) }
+	s.Primary().Exec("template1", "CREATE EXTENSION pg_buffercache SCHEMA public; CREATE EXTENSION pgrowlocks SCHEMA public")
+	s.Primary().MustRun("database", "create", "other")
+	s.source.admin("postgres", `CREATE ROLE "it's" LOGIN PASSWORD 'test-only'; CREATE ROLE anon`)
+	const rights = `SELECT string_agg(concat(r, ' ', has_database_privilege(r, current_database(), 'CONNECT'), has_database_privilege(r, current_database(), 'TEMP'),
+		has_database_privilege(r, current_database(), 'CREATE')), ', ') FROM unnest('{public,other,app,it''s,anon}'::text[]) r`
+	for _, database := range []string{"first", "second"} {
+		s.create(database, oneTable, "GRANT CREATE ON DATABASE "+database+" TO anon",
+			"CREATE FUNCTION public.pgrowlocks(text) RETURNS int LANGUAGE sql AS 'SELECT 1'")
+		s.begin()
+		s.finish()
+		s.require("the privileges", here(rights), "public fff, other fff, app ttt, it's ttf, anon ftt")
+		s.onTarget("CREATE EXTENSION IF NOT EXISTS pg_buffercache")
+		s.expect(0, []string{"status"}, "cannot create the extension pgrowlocks")
+		s.require("the owner's settings", here("SELECT rolconfig FROM pg_roles WHERE rolname = 'app'"), "{holdfast.role=owner}")
+	}
+}
+
 // TestOwnersAndGrantors has rights that come from owning the database, and grants that others than
 // the owner must be able to revoke.
 func TestOwnersAndGrantors(t *testing.T) {

@@ -154,6 +154,8 @@ func (f *fixture) checkDatabases() {
 	if r := f.create(odd); r.Changed || r.PasswordSet || r.Login != odd {
 		f.t.Errorf("the second run: %+v", r)
 	}
+	f.as(admin, "postgres", "CREATE DATABASE imported")
+	f.as(admin, "postgres", "REVOKE ALL ON DATABASE imported FROM PUBLIC")
 	if err := f.AddExtensions(ctx, "", []string{"absent", "pgrowlocks"}); err == nil || !strings.Contains(err.Error(), "absent") {
 		f.t.Errorf("a missing extension: %v", err)
 	}
@@ -173,7 +175,7 @@ func (f *fixture) checkDatabases() {
 			f.want(owner, database, sortSQL, "adam Äke Bob Zoe")
 		}
 	}
-	for _, database := range []string{odd, "blog", "test_blog"} { // an owner could not restore it
+	for _, database := range []string{odd, "blog", "test_blog", "imported"} { // an owner could not restore it
 		f.want(admin, database, "SELECT obj_description(oid, 'pg_extension') IS NULL FROM pg_extension WHERE extname = 'pgrowlocks'", "t")
 	}
 	f.denied("blog", "blog", "CREATE EXTENSION pageinspect", "permission denied")

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 )
 
 // NewDatabase describes a database to create.
@@ -87,6 +88,26 @@ func (s Server) keepDatabase(ctx context.Context, c Catalog, existing Database, 
 		result.Warnings = append(result.Warnings, "every role may connect to this database; to end that, run REVOKE ALL ON DATABASE "+ident(d.Name)+" FROM PUBLIC")
 	}
 	return result, s.awaitStandbys(ctx)
+}
+
+// AdoptDatabase gives an imported database the extensions of a new one. If its owner is among
+// newRoles, it marks that role as an owner, so that its later databases are private too.
+func (s Server) AdoptDatabase(ctx context.Context, name string, newRoles []string) (warnings []string, err error) {
+	c, err := s.Read(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	d, exists := c.Database(name)
+	if !exists {
+		return nil, nil
+	}
+	if slices.Contains(newRoles, d.Owner) {
+		if err := s.transact(ctx, maintenanceDatabase, setKind(d.Owner, kindOwner)); err != nil {
+			return nil, fmt.Errorf("mark the database's owner: %w", err)
+		}
+	}
+	_, warnings, err = s.CopyExtensions(ctx, d)
+	return warnings, err
 }
 
 // stageDatabase builds the database under another name, so that an interruption leaves no half-made one.

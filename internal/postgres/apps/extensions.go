@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 // extension is one as it is installed in a database.
@@ -54,8 +56,8 @@ func createExtensions(all ...extension) []string {
 }
 
 // AddExtensions creates extensions in template1, so that applications need no right to create them.
-// One that is new there is first created in the database also, and in those of the owners that this
-// package has created. So a repeated call does not bring back what a DBA has dropped from one of them.
+// One that is new there is first created in the database also, in private ones, and in those of the owners that
+// this package has created. So a repeated call does not bring back what a DBA has dropped from one of them.
 // A failure stops only that extension.
 func (s Server) AddExtensions(ctx context.Context, also string, names []string) error {
 	if len(names) == 0 {
@@ -71,7 +73,7 @@ func (s Server) AddExtensions(ctx context.Context, also string, names []string) 
 	}
 	var databases []string
 	for _, d := range c.Databases {
-		if owner, _, _ := c.Role(d.Owner); owner.Kind == kindOwner || d.Name == also {
+		if owner, _, _ := c.Role(d.Owner); owner.Kind == kindOwner || d.Private || d.Name == also {
 			databases = append(databases, d.Name)
 		}
 	}
@@ -91,6 +93,39 @@ func (s Server) addExtension(ctx context.Context, name string, databases []strin
 		}
 	}
 	return nil
+}
+
+// CopyExtensions creates those extensions of template1 that a database lacks. It returns their
+// names, and a warning for each one that the server has refused.
+func (s Server) CopyExtensions(ctx context.Context, d Database) (created, warnings []string, err error) {
+	wanted, err := s.templateExtensions(ctx)
+	if err != nil || len(wanted) == 0 {
+		return nil, nil, err
+	}
+	present, err := rows[extension](ctx, s, d.Name, installedSQL)
+	if pgsession.SQLState(err) != "" { // as from a database that admits no connections
+		return nil, []string{fmt.Sprintf("cannot list the extensions of %s: %v", d.Name, err)}, nil
+	} else if err != nil {
+		return nil, nil, fmt.Errorf("list the extensions of %s: %w", d.Name, err)
+	}
+	for _, x := range wanted {
+		if slices.ContainsFunc(present, func(p extension) bool { return p.Name == x.Name }) {
+			continue
+		}
+		statements := createExtensions(x)
+		if x.Schema == "public" { // if it was dropped, the owner must be able to use the new one
+			statements = slices.Insert(statements, 0, "CREATE SCHEMA IF NOT EXISTS public AUTHORIZATION "+ident(d.Owner))
+		}
+		switch err := s.transact(ctx, d.Name, statements...); {
+		case err == nil:
+			created = append(created, x.Name)
+		case pgsession.SQLState(err) != "":
+			warnings = append(warnings, fmt.Sprintf("cannot create the extension %s in database %s: %v", x.Name, d.Name, err))
+		default:
+			return nil, nil, fmt.Errorf("create the extension %s: %w", x.Name, err)
+		}
+	}
+	return created, warnings, nil
 }
 
 // Needs is what the databases need from a host. The lists are sorted.

@@ -82,7 +82,7 @@ var parts = map[string]part{
 	}},
 
 	"upgrade": {parallel: 1, guards: []guard{
-		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut NoRollbackIntoAnImport")},
+		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase ImportedDatabaseIsAnApplications RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut NoRollbackIntoAnImport")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
+	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
@@ -64,6 +65,10 @@ func AfterCutover(ctx context.Context, s *session.Session) error {
 	if err := resumeCronJobs(ctx, s); err != nil {
 		return err
 	}
+	notes, err := adoptDatabase(ctx, s)
+	if err != nil {
+		return err
+	}
 	leftovers, err := leaveSource(ctx, s, false)
 	if err != nil {
 		return err
@@ -82,12 +87,35 @@ func AfterCutover(ctx context.Context, s *session.Session) error {
 		return err
 	}
 	return s.Store.Update(ctx, func(st *state.State) {
-		st.Leftovers = leftovers
+		st.Leftovers, st.Notes = leftovers, pgsql.Union(st.Notes, notes)
 		if old.OID != 0 && !old.Empty {
 			st.Notes = append(slices.Clone(st.Notes), "The replaced database is no longer empty, and is kept as "+replaced+".")
 		}
 		st.Finish(state.PhaseDone)
 	})
+}
+
+// adoptDatabase makes the open copy an application's database. Before the cutover, its new extensions would be differences from the source.
+func adoptDatabase(ctx context.Context, s *session.Session) (notes []string, err error) {
+	target := s.Member.Server()
+	server := apps.Server{SQL: func(ctx context.Context, database, statements string) (string, error) {
+		config, err := target.Config(database)
+		if err != nil {
+			return "", err
+		}
+		c, err := pgsession.Open(ctx, apps.SessionSettings(target.Major).For(config))
+		if err != nil {
+			return "", err
+		}
+		defer pgsql.Close(c)
+		return apps.Run(ctx, c, statements)
+	}}
+	st := s.Store.State()
+	warnings, err := server.AdoptDatabase(ctx, st.Database, st.Roles)
+	for _, text := range warnings {
+		notes = append(notes, "The import "+text+".")
+	}
+	return notes, err
 }
 
 // Abort reopens the source, drops the copy and ends the import. It cleans the source first, because the source is in use.

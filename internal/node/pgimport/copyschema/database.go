@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/connect"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/pgsql"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/report"
+	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/roles"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/internal/state"
 )
@@ -55,15 +56,57 @@ func createSQL(d catalog.Database, name string, targetMajor int) string {
 	return sql
 }
 
-// databaseRightsSQL returns statements that give database $1 the owner and the privileges of the current one.
-var databaseRightsSQL = `SELECT format('ALTER DATABASE %I OWNER TO %I', $1::text, pg_get_userbyid(datdba)) || ` +
-	catalog.GrantsSQL("'DATABASE ' || quote_ident($1::text)", "datdba", "coalesce(datacl, acldefault('d', datdba))") +
-	` FROM pg_database WHERE datname = current_database()`
+// databaseRightsSQL returns a query for statements that give database $1 the owner of the current one, and these privileges.
+func databaseRightsSQL(acl string) string {
+	return `SELECT format('ALTER DATABASE %I OWNER TO %I', $1::text, pg_get_userbyid(datdba)) || ` +
+		catalog.GrantsSQL("'DATABASE ' || quote_ident($1::text)", "datdba", acl) +
+		` FROM pg_database, coalesce(datacl, acldefault('d', datdba)) present (acl) WHERE datname = current_database()`
+}
 
-// planDatabaseRights returns nothing if the target has the source's owner and privileges.
+// privateSQL is the list of privileges of a database that does not admit every role. What PUBLIC had
+// goes to the roles in rolesSetting, and CONNECT only to those in loginsSetting.
+const privateSQL = `CASE WHEN NOT has_database_privilege('public', current_database(), 'CONNECT') THEN acl ELSE ARRAY(
+	SELECT makeaclitem(holder, giver, right_name, bool_or(may_grant)) FROM (
+		SELECT grantee, grantor, privilege_type, is_grantable FROM aclexplode(acl) WHERE grantee <> 0
+		UNION ALL SELECT r.oid, datdba, privilege_type, false FROM aclexplode(acl), pg_roles r WHERE grantee = 0
+			AND rolname = ANY (current_setting(CASE privilege_type WHEN 'CONNECT' THEN '` + loginsSetting + `' ELSE '` + rolesSetting + `' END)::name[])
+	) x (holder, giver, right_name, may_grant) GROUP BY holder, giver, right_name) END`
+
+const (
+	rolesSetting  = "holdfast.imported_roles"
+	loginsSetting = "holdfast.imported_logins"
+)
+
+// nameImportedRoles sets rolesSetting and loginsSetting on the source. It leaves out a role that is not on the target yet.
+func nameImportedRoles(ctx context.Context, p connect.Pair) error {
+	carried, _, err := roles.ReadCarried(ctx, p.Source)
+	if err != nil {
+		return err
+	}
+	existing, err := pgsql.Column[string](ctx, p.Target, "SELECT rolname::text FROM pg_roles")
+	if err != nil {
+		return fmt.Errorf("list this cluster's roles: %w", err)
+	}
+	var all, logins []string
+	for _, r := range carried.Roles {
+		if !slices.Contains(existing, r.Name) {
+			continue
+		}
+		all = append(all, r.Name)
+		if r.Login {
+			logins = append(logins, r.Name)
+		}
+	}
+	return pgsql.Exec(ctx, p.Source, pgsql.SetListSQL(rolesSetting, all), pgsql.SetListSQL(loginsSetting, logins))
+}
+
+// planDatabaseRights returns nothing if the target has the source's owner, and its privileges as privateSQL changes them.
 func planDatabaseRights(ctx context.Context, p connect.Pair, name string) ([]string, error) {
-	want, err1 := pgsql.Value[[]string](ctx, p.Source, databaseRightsSQL, name)
-	have, err2 := pgsql.Value[[]string](ctx, p.Target, databaseRightsSQL, name)
+	if err := nameImportedRoles(ctx, p); err != nil {
+		return nil, err
+	}
+	want, err1 := pgsql.Value[[]string](ctx, p.Source, databaseRightsSQL(privateSQL), name)
+	have, err2 := pgsql.Value[[]string](ctx, p.Target, databaseRightsSQL("acl"), name)
 	if err := cmp.Or(err1, err2); err != nil || slices.Equal(want, have) {
 		return nil, err
 	}
