@@ -4,10 +4,13 @@ package setupcmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -52,7 +55,6 @@ func newDSNCmd(env command.Env) *cobra.Command {
 			if modes := []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"}; !slices.Contains(modes, o.SSLMode) {
 				return fmt.Errorf("--sslmode %s: use one of %s", o.SSLMode, strings.Join(modes, ", "))
 			}
-			o.Database = cmp.Or(o.Database, o.User)
 			proxy.read = o.Replica
 			f.Config = cmp.Or(f.Config, installedProxyFile(env))
 			wantsProxy := proxy.address != "" || proxy.pool || proxy.direct
@@ -71,6 +73,11 @@ func newDSNCmd(env command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			role, login := findLogin(cmd.Context(), env, &f, o.User)
+			if login != o.User {
+				fmt.Fprintf(env.Stderr, "Note: a rotation has ended the login %s, so the strings name %s.\n", o.User, login)
+			}
+			o.User, o.Database = login, cmp.Or(o.Database, role)
 			return printDSN(env, form, o, asJSON)
 		},
 	}
@@ -81,8 +88,8 @@ func newDSNCmd(env command.Env) *cobra.Command {
 	fl.Lookup("proxy").NoOptDefVal = anyProxy
 	fl.BoolVar(&proxy.pool, "pool", false, "the proxy's port is pooled; needed only if no agent can tell")
 	fl.BoolVar(&proxy.direct, "direct", false, "use the proxy's unpooled port")
-	fl.StringVar(&o.User, "user", "app", "role to log in as")
-	fl.StringVar(&o.Database, "database", "", "database (default: the user name)")
+	fl.StringVar(&o.User, "user", "app", "role to log in as; after a rotation, a member prints its new login")
+	fl.StringVar(&o.Database, "database", "", "database (default: the role's name)")
 	fl.StringVar(&o.SSLMode, "sslmode", "require", "libpq sslmode; verify-full needs your own server certificates")
 	fl.BoolVar(&o.ChannelBinding, "channel-binding", true, "with sslmode require: refuse an intercepted connection, if the driver can; needs a SCRAM password")
 	fl.BoolVar(&o.Replica, "replica", false, "prefer a standby, for read-only queries")
@@ -91,6 +98,29 @@ func newDSNCmd(env command.Env) *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("pool", "direct", "replica")
 	_ = cmd.RegisterFlagCompletionFunc("for", cobra.FixedCompletions(strings.Split(dsn.Names(), ", "), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
+}
+
+// findLogin returns the role that a user name belongs to, and a login of it that works: the
+// given one, unless a rotation has ended it. Without an answer from the primary, both are the name.
+func findLogin(ctx context.Context, env command.Env, f *localnode.Agent, name string) (role, login string) {
+	client, err := f.Client(env)
+	if err != nil {
+		return name, name
+	}
+	client.Warnings = io.Discard // the request for the status has printed them
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	c, _ := client.ListApps(ctx, false) // empty after an error
+	for _, r := range c.Roles {
+		if r.Second == "" || name != r.Name && name != r.Second {
+			continue
+		}
+		if name == r.OldLogin {
+			return r.Name, name
+		}
+		return r.Name, cmp.Or(r.Login, name)
+	}
+	return name, name
 }
 
 // dsnHosts asks the agent who is there and who leads; without one, the

@@ -100,7 +100,20 @@ func TestDatabasesAndRoles(t *testing.T) {
 		want(shop, proxy, "0", fmt.Sprintf("SELECT count(*) FROM t%d", i))
 	}
 	want(reports, "", "0", "SELECT count(*) FROM t0")
+	wantDSN := func(user, login string) {
+		t.Helper()
+		got, err := pgx.ParseConfig(strings.TrimSpace(member.MustRun("dsn", "--for", "pgx", "--user", user)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got.User != login || got.Database != "My Shop" {
+			t.Errorf("dsn --user %s names %s in %s, want %s", user, got.User, got.Database, login)
+		}
+	}
+	wantDSN(shop.Login, shop.Login)
+	wantDSN(next.Login, next.Login)
 	changeApps(t, member, "role", "rotate", "My Shop", "--finish")
+	wantDSN(shop.Login, next.Login)
 	if err := held.Ping(ctx); err == nil {
 		t.Error("a session of the old login is still open")
 	}
@@ -119,6 +132,7 @@ func TestDatabasesAndRoles(t *testing.T) {
 	want(next, pool, "My Shop", "SELECT current_user")
 	changeApps(t, member, "role", "rotate", "My Shop", "--finish")
 	want(last, pool, "My Shop", "SELECT current_user")
+	wantDSN(next.Login, last.Login)
 
 	member.MustRun("config", "set", "--hba", "hostssl app app 10.1.0.0/16 scram-sha-256")
 	refused("+ROLE", "role", "rotate", "app")
