@@ -50,14 +50,27 @@ func (f *appsFlags) change(ctx context.Context, env command.Env, q api.AppsReque
 	for _, text := range a.Warnings {
 		fmt.Fprintf(env.Stderr, "Warning: %s.\n", text)
 	}
-	text := headline(a) + "\n"
-	if a.DSN != "" {
-		text += "\n  " + a.DSN + "\n"
-	}
+	text := headline(a) + "\n" + connectionText(a)
 	if a.Password != "" {
 		text += "\nThe password of " + a.Login + " is shown only this once:\n\n  " + a.Password + "\n"
 	}
 	return command.PrintJSONOrText(env.Stdout, f.asJSON, a, text)
+}
+
+// connectionText prefers the proxy to the members.
+func connectionText(a admin.Access) (text string) {
+	switch {
+	case a.ProxyDSN != "":
+		text = "\nThrough the proxy on " + a.ProxyHost + ":\n\n  " + a.ProxyDSN + "\n"
+	case a.DSN != "":
+		text = "\n  " + a.DSN + "\n"
+	default:
+		return ""
+	}
+	if a.NodeDSN != "" {
+		return text + "\nFor node-postgres:\n\n  " + a.NodeDSN + "\n"
+	}
+	return text + "\nThis string is not for node-postgres. See `holdfast dsn --for node`.\n"
 }
 
 // confirm keeps the prompt out of JSON.

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
+	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 	"github.com/holdfast-db/holdfast/internal/proxy"
@@ -55,7 +56,7 @@ func (c proxyChoice) find(ctx context.Context, env command.Env, f *localnode.Age
 	}
 	s.Proxies = slices.DeleteFunc(s.Proxies, func(p protocol.Proxy) bool { return !p.Connected })
 	if c.address != "" && c.address != anyProxy {
-		if c.direct && describePort(c.address, s.Proxies).Pooled {
+		if c.direct && admin.DescribePort(c.address, s.Proxies).Pooled {
 			return nil, fmt.Errorf("--direct: %s is a pooled port; name the address of --direct-listen, or none", c.address)
 		}
 		return c.at(s.Proxies)
@@ -98,7 +99,7 @@ func (c proxyChoice) at(running []protocol.Proxy) (*dsn.Proxy, error) {
 	if n, _ := strconv.Atoi(port); err != nil || host == "" || n < 1 || n > 65535 {
 		return nil, fmt.Errorf("--proxy %s: use host:port, such as 127.0.0.1:6432", c.address)
 	}
-	p := describePort(c.address, running)
+	p := admin.DescribePort(c.address, running)
 	p.Pooled = (p.Pooled || c.pool) && !c.direct && !c.read
 	p.Isolated = p.Isolated && p.Pooled
 	return p, nil
@@ -114,24 +115,6 @@ func (c proxyChoice) portOf(p protocol.Proxy, running []protocol.Proxy) (*dsn.Pr
 	if address == "" {
 		return nil, fmt.Errorf("the proxy on %s has no such port: start it with %s", p.Host, flag)
 	}
-	if host, port, _ := net.SplitHostPort(address); net.ParseIP(host).IsUnspecified() {
-		address = net.JoinHostPort(p.Host, port)
-	}
-	c.address = address
+	c.address = admin.ProxyAddress(p, address)
 	return c.at(running)
-}
-
-// describePort gives settings that suit every proxy whose main port has the same number.
-func describePort(address string, running []protocol.Proxy) *dsn.Proxy {
-	_, port, _ := net.SplitHostPort(address)
-	out := &dsn.Proxy{Address: address}
-	for _, p := range running {
-		if _, main, _ := net.SplitHostPort(p.Listen); main == port && p.Pooler != nil {
-			out.PreparedStatements = p.Pooler.PreparedStatements && (out.PreparedStatements || !out.Pooled)
-			out.Isolated = p.Pooler.Isolated && (out.Isolated || !out.Pooled)
-			out.ChannelBinding = p.Pooler.ChannelBinding && (out.ChannelBinding || !out.Pooled)
-			out.Pooled = true
-		}
-	}
-	return out
 }

@@ -81,6 +81,16 @@ func TestDatabasesAndRoles(t *testing.T) {
 	if again := changeApps(t, member, "database", "create", "My Shop"); again.Changed || again.Password != "" || again.DSN != shop.DSN {
 		t.Errorf("the second run: %+v", again)
 	}
+	want(admin.Access{DSN: shop.ProxyDSN, Password: shop.Password}, "", "My Shop", "SELECT current_user")
+	text := member.MustRun("database", "create", "My Shop")
+	for _, form := range []string{"libpq", "node"} {
+		if s := member.MustRun("dsn", "--proxy", "--for", form, "--user", "My Shop"); !strings.Contains(text, s) {
+			t.Errorf("want %s in:\n%s", s, text)
+		}
+	}
+	if text := member.MustRun("database", "create", "app"); strings.Contains(text, pool) || !strings.Contains(text, "not for node-postgres") {
+		t.Errorf("for a role that the pool does not admit:\n%s", text)
+	}
 	c.Eventually("the application's own database to be private", func() error {
 		if c.Primary().Exec("postgres", "SELECT has_database_privilege('app', 'own', 'CONNECT')") != "f" {
 			return errors.New("another application may connect")

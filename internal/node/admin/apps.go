@@ -17,7 +17,11 @@ import (
 type Access struct {
 	apps.Result
 	Password string `json:"password,omitempty"` // only if this change has set it
-	DSN      string `json:"dsn,omitempty"`
+	DSN      string `json:"dsn,omitempty"`      // names the members
+
+	ProxyHost string `json:"proxy_host,omitempty"` // of a running proxy that admits the role
+	ProxyDSN  string `json:"proxy_dsn,omitempty"`  // names that proxy
+	NodeDSN   string `json:"node_dsn,omitempty"`   // for node-postgres, which needs a proxy or a cluster of one
 }
 
 // ListApps returns the applications' databases and roles.
@@ -55,6 +59,12 @@ func (c Client) ChangeApps(ctx context.Context, q api.AppsRequest) (Access, erro
 	if err != nil { // the password must still be shown
 		access.Warnings = append(access.Warnings, "no connection string: "+err.Error())
 	}
+	if running := c.proxiesFor(ctx, s, access); len(running) > 0 {
+		o.Proxy = DescribePort(ProxyAddress(running[0], running[0].Listen), running)
+		access.ProxyHost = running[0].Host
+		access.ProxyDSN, _ = dsn.String(dsn.Libpq, o) // empty after an error, as the next one
+	}
+	access.NodeDSN, _ = dsn.String(dsn.Node, o)
 	return access, nil
 }
 
