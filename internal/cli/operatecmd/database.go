@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -107,7 +108,8 @@ func newDatabaseCreateCmd(env command.Env) *cobra.Command {
 		Short: "Create a database and its owner",
 		Long: "Create a database and a role of the same name that owns it, and print the connection string and the password. " +
 			"Other applications cannot connect to it. The owner may create more databases, as for tests.\n\n" +
-			"It runs on the primary from any member. A database or role that exists stays as it is.",
+			"It runs on the primary from any member. A database or role that exists stays as it is, " +
+			"but the database gets back the cluster's extensions that it lacks, as after a reset of its schema.",
 		Example: "  holdfast database create shop\n  holdfast database create shop_se --owner shop --locale sv-SE",
 		Args:    command.WantArgs(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -116,6 +118,9 @@ func newDatabaseCreateCmd(env command.Env) *cobra.Command {
 				return err
 			}
 			return f.change(cmd.Context(), env, api.AppsRequest{Op: api.AppsCreateDatabase, Database: d}, func(a admin.Access) string {
+				if len(a.Extensions) > 0 {
+					return "The database " + a.Database + " exists already. Created the extensions that it lacked: " + strings.Join(a.Extensions, ", ") + "."
+				}
 				if !a.Changed {
 					return "The database " + a.Database + " exists already." + keptPassword(a)
 				}

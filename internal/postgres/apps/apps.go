@@ -63,6 +63,7 @@ type Result struct {
 	PasswordSet    bool     `json:"password_set"`
 	ChannelBinding bool     `json:"channel_binding"` // the password and every client rule allow it
 	Warnings       []string `json:"warnings,omitempty"`
+	Extensions     []string `json:"extensions,omitempty"` // created in a database that existed
 }
 
 const (

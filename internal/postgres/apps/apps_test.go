@@ -180,6 +180,17 @@ func (f *fixture) checkDatabases() {
 	}
 	f.denied("blog", "blog", "CREATE EXTENSION pageinspect", "permission denied")
 
+	// A reset of the schema drops the extension, which the owner may not create.
+	f.create("reset")
+	f.as(admin, "reset", "ALTER SCHEMA public OWNER TO reset") // as from version 15 on
+	for _, reset := range []string{"DROP SCHEMA public CASCADE; CREATE SCHEMA public", "DROP SCHEMA public CASCADE"} {
+		f.as("reset", "reset", reset)
+		if r := f.create("reset"); !r.Changed || r.PasswordSet || !slices.Equal(r.Extensions, []string{"pgrowlocks"}) {
+			f.t.Errorf("after %s: %+v", reset, r)
+		}
+		f.as("reset", "reset", "CREATE EXTENSION IF NOT EXISTS pgrowlocks; CREATE TABLE public.t ()")
+	}
+
 	// What a DBA has chosen stays.
 	f.as(admin, "test_blog", "GRANT CONNECT ON DATABASE test_blog TO PUBLIC; DROP EXTENSION pgrowlocks")
 	closeDatabases()
@@ -288,7 +299,7 @@ func (f *fixture) checkRotation() {
 	for _, r := range f.catalog().Roles {
 		names = append(names, r.Name)
 	}
-	if want := []string{odd, "blog", "cut", "manual", "manual_2", "re'ports", "worker"}; !slices.Equal(names, want) {
+	if want := []string{odd, "blog", "cut", "manual", "manual_2", "re'ports", "reset", "worker"}; !slices.Equal(names, want) {
 		f.t.Errorf("the roles are %q, want %q", names, want)
 	}
 }
@@ -309,5 +320,5 @@ func (f *fixture) checkDrop() {
 			f.t.Errorf("a drop did not report changed = %v", changed)
 		}
 	}
-	f.want("blog", "blog", "SELECT count(*) FROM pg_roles WHERE rolname ~ '^(O|re|worker)'", "0")
+	f.want("blog", "blog", "SELECT count(*) FROM pg_roles WHERE rolname ~ '^(O|re.ports|worker)'", "0")
 }

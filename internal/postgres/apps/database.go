@@ -75,7 +75,7 @@ func (s Server) CreateDatabase(ctx context.Context, d NewDatabase) (Result, erro
 	return result, nil
 }
 
-// keepDatabase answers a repeated request. It refuses one that asks for something else.
+// keepDatabase answers a repeated request, and brings back the extensions that the database has lost. It refuses one that asks for something else.
 func (s Server) keepDatabase(ctx context.Context, c Catalog, existing Database, d NewDatabase) (Result, error) {
 	if d.Owner != "" && d.Owner != existing.Owner {
 		return Result{}, refuse("the database %s exists and belongs to %s: choose another name", d.Name, existing.Owner)
@@ -87,6 +87,11 @@ func (s Server) keepDatabase(ctx context.Context, c Catalog, existing Database, 
 	if !existing.Private {
 		result.Warnings = append(result.Warnings, "every role may connect to this database; to end that, run REVOKE ALL ON DATABASE "+ident(d.Name)+" FROM PUBLIC")
 	}
+	created, warnings, err := s.CopyExtensions(ctx, existing)
+	if err != nil {
+		return Result{}, err
+	}
+	result.Changed, result.Extensions, result.Warnings = len(created) > 0, created, append(result.Warnings, warnings...)
 	return result, s.awaitStandbys(ctx)
 }
 
