@@ -35,6 +35,9 @@ func logIn(ctx context.Context, a admin.Access, proxy string) (*pgx.Conn, error)
 	if proxy != "" {
 		dsn = (&url.URL{Scheme: "postgres", User: url.User(a.Login), Host: proxy, Path: a.Database, RawQuery: "sslmode=require"}).String()
 	}
+	if dsn == "" { // pgx would try this machine's default server
+		return nil, errors.New("no connection string was printed")
+	}
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		return nil, err

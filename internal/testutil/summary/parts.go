@@ -28,7 +28,7 @@ var parts = map[string]part{
 		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
 			DamagedLibraryAndMissingDictionary MissingLocaleIsNoDamage MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
-		{"databases and roles", in("e2e/ops", "DatabasesAndRoles DjangoMigratesAndTests RailsMigratesAndTests")},
+		{"databases and roles", in("e2e/ops", "DatabasesAndRoles PsqlLeavesTablesToTheApplication DjangoMigratesAndTests RailsMigratesAndTests")},
 		{"their SQL on other majors", in("postgres/apps", "AppsOnOtherMajors")},
 		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
 		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
