@@ -198,10 +198,7 @@ func (p *Proxy) validate() error {
 func (p *Proxy) Encode(name string) []byte {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# The credential %[1]s for `holdfast proxy`. Keep this file secret.\n# To revoke it, run on a member: holdfast proxy revoke %[1]s\n", name)
-	fmt.Fprintf(&b, "format: %d\ncluster: %q\nagents:\n", ProxyFormat, p.Cluster)
-	for _, address := range p.Agents {
-		fmt.Fprintf(&b, "  - %q\n", address)
-	}
+	fmt.Fprintf(&b, "format: %d\ncluster: %q\n%s", ProxyFormat, p.Cluster, agentsSection(p.Agents))
 	fmt.Fprintf(&b, "token: %s\n%s", p.Token, caSection(p.CA))
 	b.WriteString(`
 # Flags override these settings.
@@ -213,6 +210,14 @@ listen: ` + DefaultProxyListen + `
 #   listen: 127.0.0.1:7481        # /health and /metrics
 `)
 	return []byte(b.String())
+}
+
+func agentsSection(agents []string) string {
+	text := "agents:\n"
+	for _, address := range agents {
+		text += fmt.Sprintf("  - %q\n", address)
+	}
+	return text
 }
 
 func caSection(ca string) string {
@@ -238,6 +243,24 @@ func WithProxyCredential(file string, data []byte, token, ca string) ([]byte, er
 	}
 	if got, err := ParseProxy(file, []byte(text)); err != nil || !reflect.DeepEqual(got, want) {
 		return nil, fmt.Errorf("%s: cannot edit a file of this layout: write its keys token and ca as `holdfast proxy issue` does", file)
+	}
+	return []byte(text), nil
+}
+
+// proxyAgentsSection matches the key agents, and the items or indented lines after it.
+var proxyAgentsSection = regexp.MustCompile(`(?m)^["']?agents["']?[ \t]*:.*\n(\n*[ \t-].*\n)*`)
+
+// WithAgents returns a proxy.yaml that lists other agents. The rest keeps its comments and layout.
+func WithAgents(file string, data []byte, agents []string) ([]byte, error) {
+	want, err := ParseProxy(file, data)
+	if err != nil {
+		return nil, err
+	}
+	text, _ := fileText(file, data)
+	text = strings.TrimRight(strings.ReplaceAll(text, "\r\n", "\n"), "\n") + "\n"
+	text, want.Agents = proxyAgentsSection.ReplaceAllLiteralString(text, agentsSection(agents)), agents
+	if got, err := ParseProxy(file, []byte(text)); err != nil || !reflect.DeepEqual(got, want) {
+		return nil, fmt.Errorf("%s: cannot edit a file of this layout: set its key agents to %s", file, strings.Join(agents, ", "))
 	}
 	return []byte(text), nil
 }

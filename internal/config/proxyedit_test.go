@@ -26,3 +26,16 @@ func TestWithProxyCredential(t *testing.T) {
 		}
 	}
 }
+
+func TestWithAgents(t *testing.T) {
+	const before, after = "format: 1\ncluster: orders\n", "# ours\ntoken: hfp_OLD\nca: old\n"
+	for _, agents := range []string{"agents:\n  - \"10.0.0.1:7400\"\n\n  - 10.0.0.2:7400\n", "agents:\r\n- 10.0.0.1:7400\r\n", "agents: [10.0.0.1:7400]\n"} {
+		got, err := WithAgents("proxy.yaml", []byte(before+agents+after), []string{"[::1]:7400", "b:7400"})
+		if want := before + "agents:\n  - \"[::1]:7400\"\n  - \"b:7400\"\n" + after; err != nil || string(got) != want {
+			t.Errorf("%q: %v\n%s", agents, err, got)
+		}
+	}
+	if got, err := WithAgents("proxy.yaml", []byte("{cluster: orders, agents: [a:7400], token: hfp_OLD, ca: old}"), []string{"b:7400"}); err == nil {
+		t.Errorf("an unknown layout became %s", got)
+	}
+}

@@ -93,7 +93,8 @@ func newClusterLeaveCmd(env command.Env) *cobra.Command {
 		}
 		text := fmt.Sprintf("Removed %s and revoked its certificates. On its host, run `systemctl disable --now holdfast-node@%s`.", name, s.Cluster)
 		if issued, _ := c.Proxies(ctx, api.ProxyRequest{}); len(issued.Credentials) > 0 { // asked first, because this agent may be the one that leaves
-			text += "\nRunning proxies follow by themselves, but a proxy on a new host knows only its file. Set this in every copy of proxy.yaml:\n  " + s.AgentsLine(name)
+			text += "\nRunning proxies follow by themselves, but a proxy on a new host knows only its file. " +
+				"`holdfast cluster deploy` updates those that it has installed. Set this in every other copy of proxy.yaml:\n  " + s.AgentsLine(name)
 		}
 		return text, localnode.WithExitCode(c.Leave(ctx, name, func(line string) { fmt.Fprintln(env.Stdout, line) }))
 	})

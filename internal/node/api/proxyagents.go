@@ -35,16 +35,26 @@ func (s *Status) warnOfOldAgents() {
 
 // agentsAreOld reports whether the list has former members, and could not lose one of the others.
 func (s *Status) agentsAreOld(agents []string) bool {
-	byName := slices.ContainsFunc(s.Members, func(m Member) bool { return !isIPAddress(m.Address) })
-	current := 0
-	for _, address := range agents {
-		if slices.ContainsFunc(s.Members, func(m Member) bool { return m.Address == address }) {
-			current++
-		} else if !byName && !isIPAddress(address) {
-			return false // a name that the operator keeps current
-		}
+	members := s.AgentAddresses()
+	current := slices.DeleteFunc(slices.Clone(agents), func(address string) bool { return !slices.Contains(members, address) })
+	return ListsFormerMember(agents, members) && len(current) < min(2, len(agents), len(members))
+}
+
+// AgentAddresses returns the address of each member's agent.
+func (s Status) AgentAddresses() (addresses []string) {
+	for _, m := range s.Members {
+		addresses = append(addresses, m.Address)
 	}
-	return current < min(2, len(agents), len(s.Members))
+	return addresses
+}
+
+// ListsFormerMember reports whether the agents of a proxy.yaml include an address that no member has.
+// It is false for a list with a name that the operator keeps current.
+func ListsFormerMember(agents, members []string) bool {
+	isName := func(address string) bool { return !isIPAddress(address) }
+	others := slices.DeleteFunc(slices.Clone(agents), func(address string) bool { return slices.Contains(members, address) })
+	hasOperatorsName := slices.ContainsFunc(others, isName) && !slices.ContainsFunc(members, isName)
+	return len(others) > 0 && !hasOperatorsName
 }
 
 func isIPAddress(hostPort string) bool {

@@ -66,7 +66,8 @@ type Deployment struct {
 	nodes    []*node
 	leftOut  []string // members that are down, or not known here
 	proxies  []*proxyHost
-	issuer   *node // of the proxies' credentials
+	issuer   *node    // of the proxies' credentials
+	agents   []string // the members' addresses; empty until the cluster runs
 	keys     []bucketKey
 	saved    savedExtensions
 

@@ -34,6 +34,7 @@ func (d *Deployment) followCluster(ctx context.Context) error {
 		}
 	}
 	for _, h := range roster.Hosts {
+		d.agents = append(d.agents, h.Address)
 		known := slices.ContainsFunc(d.nodes, func(n *node) bool { return n.id == h.Identity })
 		if known || len(d.Only) > 0 {
 			continue

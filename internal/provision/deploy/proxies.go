@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/provision/clusterdir"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
@@ -139,11 +140,28 @@ func (p *proxyHost) lacksContainers() bool {
 	return p.turnOn && !p.settings.Containers
 }
 
-func (d *Deployment) proxySteps(p *proxyHost) []step {
-	if d.leavesAlone(p) {
+// agentsSteps replace a list that has former members. A running proxy follows the members by itself, so it needs no restart.
+func (d *Deployment) agentsSteps(p *proxyHost) []step {
+	installed := p.settings != nil && p.found.unit && pki.SameCluster([]byte(p.settings.CA), d.nodes[0].ca)
+	if !installed || len(d.agents) == 0 || !api.ListsFormerMember(p.settings.Agents, d.agents) {
 		return nil
 	}
-	steps := slices.Concat(d.programSteps(p.node), d.replaceProgramSteps(p.node))
+	return []step{{"list the current members in " + p.file(), func(ctx context.Context) error {
+		text, err := config.WithAgents(p.Name+":"+p.file(), p.text, d.agents)
+		if err != nil {
+			d.warn("%v", err)
+			return nil
+		}
+		p.text = text
+		return p.put(ctx, p.file(), text, 0o600)
+	}}}
+}
+
+func (d *Deployment) proxySteps(p *proxyHost) []step {
+	if d.leavesAlone(p) {
+		return d.agentsSteps(p)
+	}
+	steps := slices.Concat(d.agentsSteps(p), d.programSteps(p.node), d.replaceProgramSteps(p.node))
 	if p.settings == nil || p.lacksContainers() {
 		steps = append(steps, step{"write " + p.file(), func(ctx context.Context) error { return d.configureProxy(ctx, p) }})
 	}
@@ -221,6 +239,7 @@ func (d *Deployment) deployProxies(ctx context.Context, s status) error {
 	if i < 0 && len(d.proxies) > 0 {
 		return errors.New("no member answers, so no proxy was installed")
 	}
+	d.agents = api.Status(s).AgentAddresses()
 	for _, p := range d.proxies {
 		d.issuer = d.nodes[i]
 		err := p.inspect(ctx) // it may be a member's host, which has changed

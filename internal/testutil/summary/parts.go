@@ -169,6 +169,7 @@ var parts = map[string]part{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
 		{"SQLite in containers", in("e2e/servers", "SQLiteWithKamalsSteps SQLiteInARootContainer SQLiteWithCompose")},
 		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
+		{"the members in a deployed proxy.yaml", in("provision/deploy", "ProxyFileFollowsTheMembers")},
 		{"operating from a workstation", in("e2e/servers", "OperateFromAWorkstation")},
 		{"a new CA under load", in("e2e/servers", "CertRotate")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
