@@ -1,6 +1,7 @@
 package reserve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,20 +13,19 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
+	"github.com/holdfast-db/holdfast/internal/postgres/diskguard"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
 
 const (
 	// removeAfter keeps the triggers while the level may still swing, and spares a new primary.
-	removeAfter = 15 * time.Second
-	// marker is the comment on the agent's role while any database may have the triggers.
-	marker           = "holdfast may have put triggers on the tables, to refuse writes to a nearly full disk"
+	removeAfter      = 15 * time.Second
 	lockNotAvailable = "55P03"
 )
 
 // functionSQL lets through what a DELETE sets off, such as a cascade or an audit trigger. It splits the
 // setting's name, because the pool takes a name in a function for session state, and carries its value along.
-var functionSQL = `CREATE FUNCTION pg_catalog.holdfast_refuse_write() RETURNS trigger LANGUAGE plpgsql AS $$
+var functionSQL = `CREATE FUNCTION pg_catalog.` + diskguard.Function + `() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
 	IF pg_catalog.current_setting('` + strings.Replace(pgconf.RefuseSetting, ".", "' || '.", 1) + `', true) = 'on' AND pg_catalog.pg_trigger_depth() = 1 THEN
 		RAISE disk_full USING MESSAGE = pg_catalog.format('cannot write to %I: the database''s disk is nearly full', TG_TABLE_NAME),
@@ -44,7 +44,7 @@ const unguardedSQL = `SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = '
 		pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) DESC`
 
 // guardSQL marks the trigger as internal, which keeps it out of dumps.
-const guardSQL = `CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON %[2]s FOR EACH %[3]s EXECUTE FUNCTION pg_catalog.holdfast_refuse_write();
+const guardSQL = `CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON %[2]s FOR EACH %[3]s EXECUTE FUNCTION pg_catalog.` + diskguard.Function + `();
 	UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = %[1]d AND tgname = 'holdfast_disk_full'`
 
 // endWritersSQL counts a table's writers, and ends those that neither have just begun nor only wait for a standby.
@@ -55,9 +55,12 @@ const endWritersSQL = `SELECT count(*), count(*) FILTER (WHERE CASE WHEN xact_st
 // Whether the triggers refuse depends on pgconf.RefuseSetting alone.
 type refuser struct {
 	*Keeper
-	clean   bool // no database has the triggers
-	quietAt time.Time
+	clean     bool // no database has the triggers
+	quietAt   time.Time
+	removedAt map[string]time.Time // by database: no trigger was removed later
 }
+
+func newRefuser(k *Keeper) *refuser { return &refuser{Keeper: k, removedAt: map[string]time.Time{}} }
 
 func (r *refuser) round(ctx context.Context, s state) time.Duration {
 	began := time.Now()
@@ -86,7 +89,7 @@ func (r *refuser) round(ctx context.Context, s state) time.Duration {
 func (r *refuser) guardAll(ctx context.Context) error {
 	marked, err := r.isMarked(ctx)
 	if err == nil && !marked {
-		err = r.sessions.Exec(ctx, "COMMENT ON ROLE "+pgname.RoleAgent+" IS '"+marker+"'")
+		err = r.sessions.Exec(ctx, "COMMENT ON ROLE "+pgname.RoleAgent+" IS '"+diskguard.Marker+"'")
 	}
 	if err != nil {
 		return fmt.Errorf("mark the cluster: %w", err)
@@ -101,12 +104,13 @@ func (r *refuser) unguardAll(ctx context.Context) error {
 	if err := r.eachDatabase(ctx, true, r.unguard); err != nil {
 		return err
 	}
+	clear(r.removedAt)
 	return r.sessions.Exec(ctx, "COMMENT ON ROLE "+pgname.RoleAgent+" IS NULL")
 }
 
 func (r *refuser) isMarked(ctx context.Context) (marked bool, err error) {
 	err = r.sessions.WithNew(ctx, func(c *pgx.Conn) error {
-		return c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_shdescription WHERE description = $1)", marker).Scan(&marked)
+		return c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_shdescription WHERE description = $1)", diskguard.Marker).Scan(&marked)
 	})
 	return marked, err
 }
@@ -181,18 +185,49 @@ func (r *refuser) guardTable(ctx context.Context, c *pgx.Conn, t table) error {
 	return err
 }
 
-// unguard ends no session. It leaves a busy table for a later round.
+// guardedSQL lists the tables with the trigger, and for each a statement that keeps DDL away from it,
+// but no reader or writer. LOCK on a view would need its owner's right to lock the tables behind it.
+const guardedSQL = `SELECT c.oid, format(CASE relkind WHEN 'v' THEN 'COMMENT ON TRIGGER %2$I ON %1$s IS NULL'
+		ELSE 'LOCK TABLE ONLY %s IN SHARE UPDATE EXCLUSIVE MODE' END, c.oid::regclass, tgname)
+	FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid WHERE tgfoid = ` + diskguard.FunctionOID
+
+// olderWritersSQL finds transactions that may still call the function for a trigger that was removed $1 seconds ago.
+const olderWritersSQL = `SELECT EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
+	WHERE mode = 'RowExclusiveLock' AND datname = current_database() AND xact_start < clock_timestamp() - make_interval(secs => $1)) AND ` + diskguard.FunctionOID + ` IS NOT NULL`
+
+// unguard ends no session, and waits for no reader or writer. It leaves a table under DDL for a later round.
 func (r *refuser) unguard(ctx context.Context, c *pgx.Conn) error {
-	rows, _ := c.Query(ctx, `SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger WHERE tgfoid = to_regproc('pg_catalog.holdfast_refuse_write')`)
-	statements, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	type guarded struct {
+		OID  uint32
+		Lock string
+	}
+	rows, _ := c.Query(ctx, guardedSQL)
+	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[guarded])
 	if err != nil {
 		return fmt.Errorf("list the triggers: %w", err)
 	}
-	for _, statement := range append(statements, "DROP FUNCTION IF EXISTS pg_catalog.holdfast_refuse_write()") {
+	var first error
+	for _, t := range tables {
 		if s, _ := r.state(); s.refuses() {
 			return errors.New("the disk is nearly full again")
 		}
-		_, err = c.Exec(ctx, statement) // the last one fails if any other has
+		_, err := c.Exec(ctx, t.Lock+"; "+diskguard.RemoveSQL(fmt.Sprint("tgrelid = ", t.OID)))
+		first = cmp.Or(first, err)
 	}
+	database := c.Config().Database
+	if len(tables) > 0 || r.removedAt[database].IsZero() { // an earlier process may have removed them
+		r.removedAt[database] = time.Now()
+	}
+	if first != nil {
+		return fmt.Errorf("remove a trigger: %w", first)
+	}
+	var inUse bool
+	if err := c.QueryRow(ctx, olderWritersSQL, time.Since(r.removedAt[database]).Seconds()).Scan(&inUse); err != nil {
+		return fmt.Errorf("look for open transactions: %w", err)
+	}
+	if inUse {
+		return errors.New("an open transaction may still call the trigger function")
+	}
+	_, err = c.Exec(ctx, diskguard.DropFunctionSQL)
 	return err
 }

@@ -102,7 +102,7 @@ func (k *Keeper) server() (running, primary bool) {
 // Run works until ctx ends. It blocks while a disk hangs, so do not wait for it.
 func (k *Keeper) Run(ctx context.Context) {
 	go k.repeat(ctx, (&trimmer{Keeper: k}).round)
-	go k.repeat(ctx, (&refuser{Keeper: k}).round)
+	go k.repeat(ctx, newRefuser(k).round)
 	go k.repeat(ctx, (&reporter{Keeper: k}).round)
 	stop, spare := &brake{Keeper: k}, &ballast{Keeper: k}
 	var s state

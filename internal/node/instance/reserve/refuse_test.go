@@ -1,0 +1,113 @@
+package reserve
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
+	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
+)
+
+// fullServer is a real server on which the triggers refuse.
+type fullServer struct {
+	*pgtest.Server
+	t          *testing.T
+	refuser    *refuser
+	agent, app *pgx.Conn
+}
+
+func startFull(t *testing.T, settings ...string) *fullServer {
+	s := &fullServer{Server: pgtest.Start(t, append(settings, "fsync=off", pgconf.RefuseSetting+"=on")...), t: t}
+	s.refuser = newRefuser(&Keeper{Env: &pgenv.Env{}})
+	s.refuser.Log = slog.New(slog.DiscardHandler)
+	s.app = s.connect("")
+	var err error
+	s.agent, err = pgsession.Open(t.Context(), pgsession.Superuser(0).For(s.app.Config()), "lock_timeout", "100ms")
+	s.must(err)
+	t.Cleanup(func() { _ = s.agent.Close(context.Background()) })
+	return s
+}
+
+func (s *fullServer) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *fullServer) connect(database string) *pgx.Conn {
+	s.t.Helper()
+	config, err := pgx.ParseConfig(s.DSN())
+	s.must(err)
+	if database != "" {
+		config.Database = database
+	}
+	c, err := pgx.ConnectConfig(s.t.Context(), config)
+	s.must(err)
+	s.t.Cleanup(func() { _ = c.Close(context.Background()) })
+	return c
+}
+
+func (s *fullServer) exec(c *pgx.Conn, statements ...string) {
+	s.t.Helper()
+	for _, sql := range statements {
+		if _, err := c.Exec(s.t.Context(), sql); err != nil {
+			s.t.Fatalf("%s: %v", sql, err)
+		}
+	}
+}
+
+func (s *fullServer) count(from string) (n int) {
+	s.t.Helper()
+	s.must(s.agent.QueryRow(s.t.Context(), "SELECT count(*) FROM "+from).Scan(&n))
+	return n
+}
+
+func (s *fullServer) guard() {
+	s.t.Helper()
+	s.refuser.now.view.Level = cluster.SpaceReserve
+	s.must(s.refuser.guard(s.t.Context(), s.agent))
+}
+
+func (s *fullServer) wantRefused(sql string) {
+	s.t.Helper()
+	if _, err := s.app.Exec(s.t.Context(), sql); pgsession.SQLState(err) != "53100" {
+		s.t.Errorf("%s: %v, want the refusal", sql, err)
+	}
+}
+
+// A standby replays an exclusive lock, which needs the same readers to end as on the primary.
+func TestRemovalTakesNoExclusiveLock(t *testing.T) {
+	s := startFull(t)
+	s.exec(s.app, `CREATE TABLE t (n int); CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT; CREATE VIEW v AS TABLE t;
+		CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+		CREATE TRIGGER own INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION nothing()`)
+	dependencies := s.count("pg_depend")
+	s.guard()
+	writes := []string{"INSERT INTO t VALUES (1)", "INSERT INTO parts VALUES (1)", "INSERT INTO part VALUES (1)", "INSERT INTO v VALUES (1)"}
+	for _, sql := range writes {
+		s.wantRefused(sql)
+	}
+	report := s.connect("")
+	s.exec(report, "BEGIN; TABLE v; TABLE parts; DELETE FROM t")
+	s.refuser.now.view.Level = cluster.SpaceAmple
+	unguard := func() error { return s.refuser.unguard(t.Context(), s.agent) }
+	for range 2 {
+		if err := unguard(); err == nil || s.count("pg_trigger") != 1 {
+			t.Fatalf("beside an open transaction: %v, and %d triggers; want the function to stay, and one trigger", err, s.count("pg_trigger"))
+		}
+	}
+	s.exec(s.app, writes...) // the setting is still on
+	s.exec(report, "COMMIT")
+	s.must(unguard())
+	s.exec(s.app, writes...)
+	if s.count("pg_proc WHERE proname ~ '^holdfast'") > 0 || s.count("pg_depend") != dependencies {
+		t.Error("the function or a dependency is left")
+	}
+}
