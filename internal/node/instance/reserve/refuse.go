@@ -23,11 +23,19 @@ const (
 	lockNotAvailable = "55P03"
 )
 
-// functionSQL lets through what a DELETE sets off, such as a cascade or an audit trigger. It splits the
+// functionSQL lets through what a DELETE or a DROP sets off, such as a cascade or an audit trigger. An event
+// trigger does not count in the depth, so only the call stack shows it. The function splits the
 // setting's name, because the pool takes a name in a function for session state, and carries its value along.
 var functionSQL = `CREATE FUNCTION pg_catalog.` + diskguard.Function + `() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+	stack pg_catalog.text;
 BEGIN
 	IF pg_catalog.current_setting('` + strings.Replace(pgconf.RefuseSetting, ".", "' || '.", 1) + `', true) = 'on' AND pg_catalog.pg_trigger_depth() = 1 THEN
+		GET DIAGNOSTICS stack = PG_CONTEXT;
+		IF EXISTS (SELECT FROM pg_catalog.pg_event_trigger JOIN pg_catalog.pg_proc p ON p.oid = evtfoid
+			WHERE pg_catalog.strpos(stack, pg_catalog.quote_ident(proname) || '()') > 0) THEN
+			RETURN NEW;
+		END IF;
 		RAISE disk_full USING MESSAGE = pg_catalog.format('cannot write to %I: the database''s disk is nearly full', TG_TABLE_NAME),
 			DETAIL = 'SELECT, DELETE, TRUNCATE and DROP still work. Writes resume once there is space.',
 			HINT = 'Run "holdfast status" on a database host. It names what takes the space, and how to free it.';

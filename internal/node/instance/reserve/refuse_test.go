@@ -111,3 +111,19 @@ func TestRemovalTakesNoExclusiveLock(t *testing.T) {
 		t.Error("the function or a dependency is left")
 	}
 }
+
+func TestEventTriggersMayLogADrop(t *testing.T) {
+	s := startFull(t)
+	s.exec(s.app, `CREATE SCHEMA audit; CREATE TABLE audit.log (tag text); CREATE TABLE big (); CREATE TABLE t (n int);
+		CREATE FUNCTION audit.add(text) RETURNS void LANGUAGE sql AS 'INSERT INTO audit.log VALUES ($1)';
+		CREATE FUNCTION audit."Log DDL"() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN PERFORM audit.add(tg_tag); END';
+		CREATE EVENT TRIGGER early ON ddl_command_start EXECUTE FUNCTION audit."Log DDL"();
+		CREATE EVENT TRIGGER late ON sql_drop EXECUTE FUNCTION audit."Log DDL"()`)
+	s.guard()
+	s.wantRefused("SELECT audit.add('no DDL')")
+	s.wantRefused("DROP TABLE big; INSERT INTO t VALUES (1)")
+	s.exec(s.app, "DROP TABLE big")
+	if n := s.count("audit.log WHERE tag = 'DROP TABLE'"); n != 2 {
+		t.Errorf("the log has %d rows of the drop, want 2", n)
+	}
+}
