@@ -43,8 +43,11 @@ BEGIN
 	RETURN NEW;
 END $$`
 
-// unguardedSQL lists the tables without the trigger, the busiest first. A subscription fires only row triggers.
-const unguardedSQL = `SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = 'r' AND c.oid IN (SELECT srrelid FROM pg_subscription_rel) THEN 'ROW' ELSE 'STATEMENT' END
+// unguardedSQL lists the tables without the trigger, the busiest first. A subscription fires only row
+// triggers, and for a partitioned table only those of its leaves.
+const unguardedSQL = `WITH RECURSIVE subscribed (oid) AS (SELECT srrelid FROM pg_subscription_rel
+		UNION SELECT inhrelid FROM pg_inherits JOIN subscribed s ON s.oid = inhparent)
+	SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = 'r' AND c.oid IN (TABLE subscribed) THEN 'ROW' ELSE 'STATEMENT' END
 	FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 	WHERE (relkind IN ('r', 'p') OR relkind = 'v' AND relhastriggers) AND nspname !~ '^(pg_|holdfast_import$|information_schema$)'
 		AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'holdfast_disk_full')

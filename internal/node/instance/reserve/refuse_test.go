@@ -3,7 +3,9 @@ package reserve
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -126,4 +128,22 @@ func TestEventTriggersMayLogADrop(t *testing.T) {
 	if n := s.count("audit.log WHERE tag = 'DROP TABLE'"); n != 2 {
 		t.Errorf("the log has %d rows of the drop, want 2", n)
 	}
+}
+
+func TestSubscriptionIntoPartitionsIsRefused(t *testing.T) {
+	s := startFull(t, "wal_level=logical")
+	s.exec(s.app, "CREATE DATABASE source", `CREATE TABLE t (n int) PARTITION BY LIST (n);
+		CREATE TABLE middle PARTITION OF t DEFAULT PARTITION BY LIST (n); CREATE TABLE leaf PARTITION OF middle DEFAULT`)
+	source := s.connect("source")
+	s.exec(source, "CREATE TABLE t (n int); CREATE PUBLICATION p FOR TABLE t", "SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+	conninfo := strings.ReplaceAll(s.DSN()+" dbname=source", "'", "''")
+	s.exec(s.app, "CREATE SUBSCRIPTION s CONNECTION '"+conninfo+"' PUBLICATION p WITH (create_slot = false, copy_data = false)")
+	s.guard()
+	s.exec(source, "INSERT INTO t VALUES (1)")
+	for deadline := time.Now().Add(time.Minute); !strings.Contains(s.Log(), "cannot write to leaf"); time.Sleep(20 * time.Millisecond) {
+		if s.count("public.t") > 0 || time.Now().After(deadline) {
+			t.Fatalf("the subscription was not refused:\n%s", s.Log())
+		}
+	}
+	s.wantRefused("INSERT INTO t VALUES (2)")
 }
