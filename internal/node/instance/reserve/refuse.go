@@ -43,6 +43,12 @@ BEGIN
 	RETURN NEW;
 END $$`
 
+// ownPrivilegesSQL undoes the users' default privileges. pg_dump writes the privileges of a function in
+// pg_catalog unless they are NULL, although it does not write the function. No REVOKE makes them NULL.
+const ownPrivilegesSQL = `UPDATE pg_proc SET proacl = NULL WHERE oid = ` + diskguard.FunctionOID + ` AND proacl IS NOT NULL;
+	DELETE FROM pg_shdepend WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
+		AND classid = 'pg_proc'::regclass AND objid = ` + diskguard.FunctionOID + ` AND deptype = 'a'`
+
 // unguardedSQL lists the tables without the trigger, the busiest first. A subscription fires only row
 // triggers, and for a partitioned table only those of its leaves.
 const unguardedSQL = `WITH RECURSIVE subscribed (oid) AS (SELECT srrelid FROM pg_subscription_rel
@@ -164,7 +170,7 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	const duplicateFunction = "42723"
-	if _, err := c.Exec(ctx, functionSQL); err != nil && pgsession.SQLState(err) != duplicateFunction {
+	if _, err := c.Exec(ctx, functionSQL+"; "+ownPrivilegesSQL); err != nil && pgsession.SQLState(err) != duplicateFunction {
 		return fmt.Errorf("create the trigger function: %w", err)
 	}
 	var first error

@@ -147,3 +147,14 @@ func TestSubscriptionIntoPartitionsIsRefused(t *testing.T) {
 	}
 	s.wantRefused("INSERT INTO t VALUES (2)")
 }
+
+func TestDumpHasNoTraceOfTheRefusal(t *testing.T) {
+	s := startFull(t)
+	s.exec(s.app, `CREATE TABLE t (); CREATE ROLE api;
+		ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO api`)
+	s.guard()
+	if dump := s.Run("pg_dump", s.DSN()); strings.Contains(dump, "holdfast_refuse") {
+		t.Errorf("the dump names the function:\n%s", dump)
+	}
+	s.exec(s.app, "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM api; DROP ROLE api")
+}
