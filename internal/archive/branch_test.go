@@ -114,6 +114,26 @@ func TestBranchOutlivesTheLossOfItsPort(t *testing.T) {
 }
 
 // With its user mappings, a branch could write to other production systems.
+func TestBranchRemovesTheTriggersOfAFullDisk(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := newSite(t)
+	p := s.initdb().startShipping(ship.Config{})
+	p.sql(`CREATE TABLE guarded (); CREATE ROLE agent; COMMENT ON ROLE agent IS 'holdfast may have put triggers on the tables, to refuse writes to a nearly full disk';
+		CREATE FUNCTION pg_catalog.holdfast_refuse_write() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+		CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON guarded EXECUTE FUNCTION holdfast_refuse_write();
+		UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A'`) // as 1.1 has left them
+	p.backup(p)
+	t.Cleanup(func() { _ = branch.Store(s.dir+"/branches").Drop(context.Background(), "trial") })
+	check(t, os.WriteFile(s.dir+"/scrub.sql", []byte("ALTER DATABASE postgres OWNER TO agent"), 0o644))
+	for _, flag := range []string{"--keep-user-mappings=false", "--keep-user-mappings", "--scrub=postgres=" + s.dir + "/scrub.sql"} {
+		var b branch.Branch
+		out := s.holdfast(0, "", "branch", "create", "trial", "--replace", "--port", strconv.Itoa(testenv.Port(t)), "--json", flag)
+		check(t, json.Unmarshal([]byte(out), &b))
+		equal(t, "left with "+flag, s.run("psql", b.DSN, "-XAtc", `SELECT tgname FROM pg_trigger UNION SELECT proname FROM pg_proc WHERE proname ~ '^holdfast'
+			UNION SELECT description FROM pg_shdescription WHERE description ~ '^holdfast'`), "")
+	}
+}
+
 func TestBranchDropsUserMappings(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	s := newSite(t)

@@ -58,13 +58,17 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, options Optio
 		return err
 	}
 	defer func() { _ = data.Close() }()
-	if err := restore.AllowLocalAccess(in, data, string(superuser)); err != nil || options.KeepMappings {
+	if err := restore.AllowLocalAccess(in, data, string(superuser)); err != nil {
 		return err
 	}
 	s := &scrubber{install: in, superuser: string(superuser), scripts: options.Scrub}
 	if len(options.Scrub) == 0 {
-		if err := s.run(ctx, b.Dir, s.dropMappings); err != nil {
-			return fmt.Errorf("drop the user mappings, which --keep-user-mappings would skip: %w", err)
+		steps := []func(context.Context) error{s.removeDiskGuard}
+		if !options.KeepMappings {
+			steps = append(steps, s.dropMappings)
+		}
+		if err := s.run(ctx, b.Dir, steps...); err != nil {
+			return err
 		}
 		b.Warnings = append(b.Warnings, s.warnings...)
 		return nil
@@ -76,7 +80,7 @@ func (b *Branch) populate(ctx context.Context, a *archive.Archive, options Optio
 		o.Progress(archiveapi.Progress{Phase: "scrubbing"})
 	}
 	// The links to other servers go first, so that the user's SQL cannot change production through them.
-	if err := s.run(ctx, b.Dir, s.cutLinks, s.dropOtherDatabases, s.runScripts, s.replacePasswords); err != nil {
+	if err := s.run(ctx, b.Dir, s.cutLinks, s.dropOtherDatabases, s.removeDiskGuard, s.runScripts, s.replacePasswords); err != nil {
 		return err
 	}
 	b.Logins, b.Warnings, b.Resume = s.logins, append(b.Warnings, s.warnings...), nil

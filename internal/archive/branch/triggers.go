@@ -2,8 +2,11 @@ package branch
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/postgres/diskguard"
 )
 
 // An audit trigger would copy the values that a scrub replaces. Turning triggers off would stop cascades,
@@ -49,4 +52,29 @@ func (s *scrubber) unguardInserts(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	return execEach(ctx, conn, unguardTablesSQL, "SELECT 'DROP SCHEMA holdfast_scrub CASCADE'")
+}
+
+// removeDiskGuard cleans a copy from a time when production refused writes, because a branch has no agent to do that.
+// The triggers refuse nothing here, so those that stay give only a warning.
+func (s *scrubber) removeDiskGuard(ctx context.Context) error {
+	return s.inAny(ctx, func(home *pgx.Conn) error {
+		if _, err := home.Exec(ctx, quietSQL); err != nil {
+			return err
+		}
+		unmark, err := column(ctx, home, "SELECT format('COMMENT ON ROLE %s IS NULL', objoid::regrole) FROM pg_shdescription WHERE description = $1", diskguard.Marker)
+		if err != nil || len(unmark) == 0 {
+			return err
+		}
+		err = s.eachDatabase(ctx, home, func(name string, conn *pgx.Conn) error {
+			if _, err := conn.Exec(ctx, impatientSQL+diskguard.RemoveSQL("true")+"; "+diskguard.DropFunctionSQL); err != nil {
+				s.warnings = append(s.warnings, fmt.Sprintf("the tables of %s keep holdfast's triggers for a full disk, which refuse nothing here: %v", name, err))
+			}
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("remove the triggers for a full disk: %w", err)
+		}
+		_, err = home.Exec(ctx, unmark[0])
+		return err
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/postgres/diskguard"
 )
 
 // Kind is what a user did to an object.
@@ -45,9 +46,9 @@ func (c Change) String() string {
 	return "the changes to " + c.Object
 }
 
-// createdSQL leaves out the parts of other objects, the agent's function, and an information_schema that was reinstalled.
+// createdSQL leaves out the parts of other objects, the agent's functions, and an information_schema that was reinstalled.
 const createdSQL = `SELECT 'created', class, id, '' FROM (
-	SELECT tableoid, oid, pronamespace FROM pg_proc WHERE proname <> '` + postgres.StatementsFunction + `'
+	SELECT tableoid, oid, pronamespace FROM pg_proc WHERE proname NOT IN ('` + postgres.StatementsFunction + `', '` + diskguard.Function + `')
 	UNION ALL SELECT tableoid, oid, relnamespace FROM pg_class
 	UNION ALL SELECT tableoid, oid, typnamespace FROM pg_type UNION ALL SELECT tableoid, oid, oprnamespace FROM pg_operator
 	UNION ALL SELECT tableoid, oid, opcnamespace FROM pg_opclass UNION ALL SELECT tableoid, oid, opfnamespace FROM pg_opfamily

@@ -70,7 +70,7 @@ var parts = map[string]part{
 			RecordDataWentBack`)},
 		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
-		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
+		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings BranchRemovesTheTriggersOfAFullDisk IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
 		{"increments from the WAL", in("archive", `ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps
 			BackupTrapsCatchMutations PromotionEndsABackup StandbyBackupEndsAtItsReplayPosition SuspicionFollowsTheWAL IncrementOfASecondFile`)},

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgconf"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/postgres/undumped"
 	"github.com/holdfast-db/holdfast/internal/testutil/pgtest"
 )
 
@@ -157,4 +158,13 @@ func TestDumpHasNoTraceOfTheRefusal(t *testing.T) {
 		t.Errorf("the dump names the function:\n%s", dump)
 	}
 	s.exec(s.app, "ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM api; DROP ROLE api")
+}
+
+func TestUpgradeOverlooksTheFunction(t *testing.T) {
+	s := startFull(t)
+	s.exec(s.app, "CREATE TABLE t ()")
+	s.guard()
+	if changes, err := undumped.Find(t.Context(), s.agent); err != nil || len(changes) > 0 {
+		t.Errorf("a dump would lose %v (%v)", changes, err)
+	}
 }
