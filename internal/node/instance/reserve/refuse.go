@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,7 +20,9 @@ import (
 
 const (
 	// removeAfter keeps the triggers while the level may still swing, and spares a new primary.
-	removeAfter      = 15 * time.Second
+	removeAfter = 15 * time.Second
+	// batchSize is the number of tables in one transaction. It is below the default of max_locks_per_transaction.
+	batchSize        = 50
 	lockNotAvailable = "55P03"
 )
 
@@ -50,19 +53,26 @@ const ownPrivilegesSQL = `UPDATE pg_proc SET proacl = NULL WHERE oid = ` + diskg
 		AND classid = 'pg_proc'::regclass AND objid = ` + diskguard.FunctionOID + ` AND deptype = 'a'`
 
 // unguardedSQL lists the tables without the trigger, the busiest first. A subscription fires only row
-// triggers, and for a partitioned table only those of its leaves.
+// triggers, and for a partitioned table only those of its leaves. NOT IN is hashed, whereas NOT EXISTS can
+// become a quadratic loop under statistics from before the triggers.
 const unguardedSQL = `WITH RECURSIVE subscribed (oid) AS (SELECT srrelid FROM pg_subscription_rel
 		UNION SELECT inhrelid FROM pg_inherits JOIN subscribed s ON s.oid = inhparent)
 	SELECT c.oid, c.oid::regclass::text, CASE WHEN relkind = 'r' AND c.oid IN (TABLE subscribed) THEN 'ROW' ELSE 'STATEMENT' END
 	FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 	WHERE (relkind IN ('r', 'p') OR relkind = 'v' AND relhastriggers) AND nspname !~ '^(pg_|holdfast_import$|information_schema$)'
-		AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'holdfast_disk_full')
+		AND c.oid NOT IN (SELECT tgrelid FROM pg_trigger WHERE tgname = 'holdfast_disk_full')
 	ORDER BY c.oid IN (SELECT relation FROM pg_locks WHERE mode = 'RowExclusiveLock' AND relation IS NOT NULL) DESC,
 		pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) DESC`
 
-// guardSQL marks the trigger as internal, which keeps it out of dumps.
-const guardSQL = `CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON %[2]s FOR EACH %[3]s EXECUTE FUNCTION pg_catalog.` + diskguard.Function + `();
-	UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = %[1]d AND tgname = 'holdfast_disk_full'`
+// guardSQL returns one transaction. It marks the triggers as internal, which keeps them out of dumps.
+func guardSQL(tables ...table) string {
+	var create, oids []string
+	for _, t := range tables {
+		create = append(create, "CREATE TRIGGER holdfast_disk_full BEFORE INSERT OR UPDATE ON "+t.Name+" FOR EACH "+t.Each+" EXECUTE FUNCTION pg_catalog."+diskguard.Function+"();")
+		oids = append(oids, fmt.Sprint(t.OID))
+	}
+	return strings.Join(create, "") + "UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgname = 'holdfast_disk_full' AND tgrelid IN (" + strings.Join(oids, ", ") + ")"
+}
 
 // endWritersSQL counts a table's writers, and ends those that neither have just begun nor only wait for a standby.
 const endWritersSQL = `SELECT count(*), count(*) FILTER (WHERE CASE WHEN xact_start < now() - interval '0.3 s' AND wait_event IS DISTINCT FROM 'SyncRep' THEN pg_terminate_backend(pid) END)
@@ -174,12 +184,17 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 		return fmt.Errorf("create the trigger function: %w", err)
 	}
 	var first error
-	for _, t := range tables {
+	for batch := range slices.Chunk(tables, batchSize) {
 		if s, _ := r.state(); !s.refuses() {
 			break
 		}
-		if err := r.guardTable(ctx, c, t); err != nil && first == nil {
-			first = fmt.Errorf("table %s: %w", t.Name, err)
+		if _, err := c.Exec(ctx, "SET LOCAL lock_timeout = '1ms'; "+guardSQL(batch...)); err == nil {
+			continue
+		}
+		for _, t := range batch { // one of them is in use
+			if err := r.guardTable(ctx, c, t); err != nil && first == nil {
+				first = fmt.Errorf("table %s: %w", t.Name, err)
+			}
 		}
 	}
 	return first
@@ -187,7 +202,7 @@ func (r *refuser) guard(ctx context.Context, c *pgx.Conn) error {
 
 // guardTable ends the transactions that have written to t and do not finish at once.
 func (r *refuser) guardTable(ctx context.Context, c *pgx.Conn, t table) error {
-	statements := fmt.Sprintf(guardSQL, t.OID, t.Name, t.Each)
+	statements := guardSQL(t)
 	_, err := c.Exec(ctx, statements)
 	for try := 0; try < 5 && pgsession.SQLState(err) == lockNotAvailable; try++ {
 		var writers, ended int

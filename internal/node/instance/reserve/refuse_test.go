@@ -2,6 +2,7 @@ package reserve
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -166,5 +167,35 @@ func TestUpgradeOverlooksTheFunction(t *testing.T) {
 	s.guard()
 	if changes, err := undumped.Find(t.Context(), s.agent); err != nil || len(changes) > 0 {
 		t.Errorf("a dump would lose %v (%v)", changes, err)
+	}
+}
+
+// It counts work, so the speed of the machine does not matter.
+func TestManyTablesAreGuardedInLinearTime(t *testing.T) {
+	const tables = 1000
+	s := startFull(t)
+	s.exec(s.app, "ANALYZE pg_trigger", fmt.Sprintf(`DO $$BEGIN FOR i IN 1..%d LOOP EXECUTE format('CREATE TABLE t%%s ()', i); END LOOP; END$$`, tables))
+	nextTransaction := func() (id int) {
+		s.must(s.agent.QueryRow(t.Context(), "SELECT txid_current()").Scan(&id))
+		return id
+	}
+	writer := s.connect("")
+	s.exec(writer, "BEGIN; INSERT INTO t7 DEFAULT VALUES")
+	began := nextTransaction()
+	s.guard()
+	if used := nextTransaction() - began; used > tables/10 || s.count("pg_trigger WHERE tgisinternal AND tgenabled = 'A'") != tables {
+		t.Errorf("%d transactions have guarded %d tables", used, s.count("pg_trigger"))
+	}
+	if writer.Ping(t.Context()) == nil {
+		t.Error("a transaction that had written is still open")
+	}
+	s.exec(s.agent, "BEGIN")
+	const reads = "SELECT pg_stat_get_xact_tuples_returned('pg_trigger'::regclass)"
+	var before, after int
+	s.must(s.agent.QueryRow(t.Context(), reads).Scan(&before))
+	s.guard()
+	s.must(s.agent.QueryRow(t.Context(), reads).Scan(&after))
+	if after-before > 10*tables {
+		t.Errorf("the next round read %d rows of pg_trigger", after-before)
 	}
 }
