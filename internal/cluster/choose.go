@@ -52,6 +52,9 @@ func (m *machine) place(reports []Report, chain []Branch) []holder {
 		if m.is(DamagedPromoted) && r.Damaged {
 			h.Damaged, h.Unwanted = false, false
 		}
+		if m.is(IncompatiblePromoted) {
+			h.Incompatible = false
+		}
 		if m.is(ChoiceByPromise) {
 			h.pos.Epoch = r.Promised
 		}
@@ -209,7 +212,7 @@ func (m *machine) best(c choice, chain []Branch, members []holder, hint NodeID) 
 		return c
 	}
 	for _, h := range members { // somebody who could replay it, if it had it
-		if h.Qualified && !h.lost && !h.diverged && h.common > 0 && h.Replayable >= h.End {
+		if h.couldCatchUp() {
 			c.verdict, c.member, c.holder, c.until = catchUp, h.Member, top.Member.Node, top.pos.LSN
 			c.why = "the best candidate lacks WAL that " + string(top.Member.Node) + " has"
 			return c
@@ -219,6 +222,11 @@ func (m *machine) best(c choice, chain []Branch, members []holder, hint NodeID) 
 	return c
 }
 
+// couldCatchUp reports whether the member could be promoted once it has fetched the WAL that it lacks.
+func (h holder) couldCatchUp() bool {
+	return h.Qualified && !h.lost && !h.diverged && h.common > 0 && h.Replayable >= h.End
+}
+
 // backlog says whether replay lies far behind: a promotion would wait for it, while the
 // other one needs it only to follow.
 func (h holder) backlog() bool { return h.End > h.Replayed+64<<20 }
@@ -226,8 +234,8 @@ func (h holder) backlog() bool { return h.End > h.Replayed+64<<20 }
 // better breaks ties among candidates that hold the same.
 func better(a, b holder, hint NodeID) bool {
 	switch {
-	case a.Damaged != b.Damaged:
-		return b.Damaged
+	case a.flaw() != b.flaw():
+		return a.flaw() < b.flaw()
 	case (a.Member.Node == hint) != (b.Member.Node == hint):
 		return a.Member.Node == hint
 	case a.Unwanted != b.Unwanted:

@@ -136,23 +136,52 @@ func (m *machine) reinitRisk(id NodeID) string {
 	return string(id) + " may hold the only good copy of the primary's damaged pages, and no other member is sound: run `holdfast pages status` for the procedure"
 }
 
-// preferSound has a sound standby fetch the WAL that only a damaged one holds. It waits for a
-// bounded time; then the damaged one is promoted, because it has every acknowledged commit.
-func (m *machine) preferSound(c choice) (_ choice, wait bool) {
-	reportOf := func(x Member) int {
-		return slices.IndexFunc(m.elect.reports, func(r Report) bool { return r.Member == x })
+// flaw ranks what a member would get wrong as the primary. Damage is the worst: it loses rows for
+// good, while packages and a REINDEX cure the other.
+type flaw uint8
+
+const (
+	flawNone flaw = iota
+	flawIncompatible
+	flawDamaged
+)
+
+func flawOf(damaged, incompatible bool) flaw {
+	switch {
+	case damaged:
+		return flawDamaged
+	case incompatible:
+		return flawIncompatible
 	}
-	if c.verdict != name || c.adopted != 0 || m.now-m.elect.since > m.cfg.Timing.Veto || m.is(DamagedPromoted) || !m.elect.reports[reportOf(c.member)].Damaged {
+	return flawNone
+}
+
+func (r Report) flaw() flaw    { return flawOf(r.Damaged, r.Incompatible) }
+func (h Heartbeat) flaw() flaw { return flawOf(h.Pages.Damage != "", h.Incompatible) }
+
+// preferSound has the soundest standby fetch the WAL that only a flawed one holds. It waits for a
+// bounded time; then the flawed one is promoted, because it has every acknowledged commit.
+func (m *machine) preferSound(c choice) (_ choice, wait bool) {
+	if c.verdict != name || c.adopted != 0 || m.now-m.elect.since > m.cfg.Timing.Veto {
 		return c, false
 	}
-	for _, h := range m.place(m.elect.reports, c.chain) {
-		if m.counts(h.Member) && !h.Damaged && h.Qualified && !h.lost && !h.diverged && h.common > 0 && h.Replayable >= h.End && h.pos.LSN < c.fork {
-			c.verdict, c.member, c.holder, c.until = catchUp, h.Member, c.member.Node, c.fork
-			return c, false
+	holders := m.place(m.elect.reports, c.chain)
+	holderOf := func(x Member) int {
+		return slices.IndexFunc(holders, func(h holder) bool { return h.Member == x })
+	}
+	chosen := holders[holderOf(c.member)]
+	best := chosen
+	for _, h := range holders {
+		if h.flaw() < best.flaw() && m.counts(h.Member) && h.couldCatchUp() && h.pos.LSN < c.fork {
+			best = h
 		}
+	}
+	if best.Member != chosen.Member {
+		c.verdict, c.member, c.holder, c.until = catchUp, best.Member, chosen.Member.Node, c.fork
+		return c, false
 	}
 	return c, slices.ContainsFunc(m.cluster.S, func(s Member) bool {
 		hb, heard := m.latest(s.Node)
-		return heard && hb.Member == s && hb.Qualified && hb.Pages.Damage == "" && reportOf(s) < 0
+		return heard && hb.Member == s && hb.Qualified && hb.flaw() < chosen.flaw() && holderOf(s) < 0
 	})
 }

@@ -132,6 +132,9 @@ type Postgres struct {
 	// Problem says why a failover that involves this standby may fail or be slow.
 	Problem      string      `json:"Problem,omitempty"`
 	NeedsRestart RestartNeed `json:"NeedsRestart,omitempty"`
+	// Incompatible means that this standby sorts text differently from the primary, or lacks a locale,
+	// an extension or a library that the databases use. Problem is then set too.
+	Incompatible bool `json:"Incompatible,omitempty"`
 	// CannotStart says why a restart would fail with the stored settings and files.
 	CannotStart string `json:"CannotStart,omitempty"`
 	// SelfPromoted means that the last timeline of History was begun here, but not by the agent.

@@ -46,6 +46,8 @@ type Heartbeat struct {
 	Space Space `json:"Space,omitempty"`
 	// DiskFull: see Postgres.
 	DiskFull bool `json:"DiskFull,omitempty"`
+	// Incompatible: see Postgres.
+	Incompatible bool `json:"Incompatible,omitempty"`
 
 	Unpolled   bool `json:"Unpolled,omitempty"` // its agent has just started, and has yet to hear from Postgres
 	Overloaded bool `json:"Overloaded,omitempty"`
@@ -98,6 +100,7 @@ type Report struct {
 	Seen            []Sighting `json:"Seen"`
 	SelfPromoted    bool       `json:"SelfPromoted,omitempty"` // pg_promote() began the last timeline of History
 	Damaged         bool       `json:"Damaged,omitempty"`      // it has a damaged page
+	Incompatible    bool       `json:"Incompatible,omitempty"` // see Postgres
 
 	ReplaysArchive bool   `json:"ReplaysArchive,omitempty"` // true in every report; 1.1 reads it
 	ReplayedFor    uint64 `json:"ReplayedFor,omitempty"`    // the last CatchUp.ReplayFor of this election

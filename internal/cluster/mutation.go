@@ -105,6 +105,7 @@ const (
 	ForceIgnoresUnreadArchive          // a forced failover needs no separate consent when the archive cannot be read
 	RecoverySkipsArchive               // a recovery does not replay the archive
 	ReplaysGivenUp                     // the replay of the archive goes past a fork of the cluster's history
+	IncompatiblePromoted               // an election ignores that a standby sorts differently or lacks an extension
 	MutationEnd
 )
 

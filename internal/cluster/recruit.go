@@ -136,7 +136,7 @@ func (m *machine) makeReport() {
 	}
 	m.rec.report.ReplaysArchive, m.rec.report.ReplayedFor, m.rec.report.ReplayFailure = true, m.rec.replayedFor, m.rec.fetchFailure
 	n, _ := m.cluster.Node(m.cfg.Self)
-	m.rec.report.Damaged = m.damaged(m.cfg.Self)
+	m.rec.report.Damaged, m.rec.report.Incompatible = m.damaged(m.cfg.Self), m.pg.Incompatible
 	m.rec.report.Unwanted = n.Reinit || n.Rebuild || n.Leaving || m.pg.Problem != "" || m.rec.former && m.lead.broken != 0 ||
 		m.unreachable(m.cfg.Self) != "" || m.rec.report.Damaged
 	if m.rec.former {

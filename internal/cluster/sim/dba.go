@@ -7,9 +7,10 @@ var dbaFaults = []string{"raise-limit", "lower-limit", "full-data-disk", "reach-
 
 // dbaState is what those faults leave on a host until it is repaired.
 type dbaState struct {
-	dataFull    bool // the WAL still has space
-	cannotStart bool // nor be promoted
-	space       cluster.Space
+	dataFull     bool // the WAL still has space
+	cannotStart  bool // nor be promoted
+	space        cluster.Space
+	incompatible bool // see cluster.Postgres
 }
 
 // applyDBA injects one of dbaFaults, and reports whether what names one.
@@ -33,6 +34,8 @@ func (w *World) applyDBA(what string, n *node) bool {
 		n.dba.space = cluster.SpaceReserve
 	case "break-start":
 		n.dba.cannotStart = true
+	case "other-locale":
+		n.dba.incompatible = true
 	case "damage-page":
 		n.damagePage()
 	case "failing-disk":

@@ -94,7 +94,8 @@ func TestMutations(t *testing.T) {
 // TestMutationSample is TestMutations for mutations that a few schedules find.
 func TestMutationSample(t *testing.T) {
 	for area, sample := range map[string][]cluster.Mutation{
-		"failover":  {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit},
+		"failover": {cluster.NamingDropsX, cluster.QuorumOffByOne, cluster.NoRecruit, cluster.PriorityFirst, cluster.PromiseNotSynced, cluster.RemoveWithoutWait, cluster.DegradeBeforeCommit,
+			cluster.IncompatiblePromoted},
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
 		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
 		"archive":   {cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp},
@@ -134,6 +135,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = generateFirewall
 	case cluster.DamagedPromoted, cluster.RebuildFromUnchecked:
 		generate = withDamagedPages
+	case cluster.IncompatiblePromoted:
+		generate = withOtherLocales
 	case cluster.SlowIsDead, cluster.RepeatsVainFailover:
 		generate = generateStorm
 	case cluster.RequiredUnblocked, cluster.RequiredGoesShort:

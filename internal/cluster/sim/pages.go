@@ -76,16 +76,20 @@ func (n *node) checkKeepsGoodPages(x cluster.Reclone) {
 	}
 }
 
-// checkSoundFirst checks that no damaged member is elected beside a sound one with the same WAL.
+// checkSoundFirst checks that no damaged or incompatible member is elected beside a sounder one
+// that has the same WAL, or had time to fetch it.
 func (w *World) checkSoundFirst(old, now cluster.ClusterState, reports []cluster.Report) {
-	i := slices.IndexFunc(reports, func(r cluster.Report) bool { return r.Member == now.Primary && r.Damaged && !r.SelfPromoted })
+	i := slices.IndexFunc(reports, func(r cluster.Report) bool { return r.Member == now.Primary && !r.SelfPromoted })
 	if i < 0 || now.Timeline == old.Timeline {
 		return
 	}
+	elected := reports[i]
+	hadTime := w.now-w.truth.electingAt < 500 // far less than Timing.Veto
 	for _, r := range reports {
-		same := r.End == reports[i].End && r.Replayable >= r.End && slices.Equal(r.History, reports[i].History) && !r.SelfPromoted
-		if same && old.InS(r.Member) && r.Qualified && !r.Damaged && !w.reportedLess(r) {
-			w.fail("the damaged %s is elected, although %s is sound and has the same WAL", now.Primary.Node, r.Member.Node)
+		same := (r.End == elected.End || hadTime) && r.Replayable >= r.End && slices.Equal(r.History, elected.History) && !r.SelfPromoted
+		sounder := !r.Damaged && (elected.Damaged || elected.Incompatible && !r.Incompatible)
+		if same && sounder && old.InS(r.Member) && r.Qualified && !w.reportedLess(r) {
+			w.fail("the damaged or incompatible %s is elected, although %s is sounder and has or could fetch the same WAL", now.Primary.Node, r.Member.Node)
 		}
 	}
 }

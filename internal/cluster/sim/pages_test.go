@@ -1,6 +1,9 @@
 package sim
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 // generateForMoreFaults is Generate without the storms, whose checks assume that load is the only fault.
 func generateForMoreFaults(seed uint64) Schedule {
@@ -23,9 +26,25 @@ func withDamagedPages(seed uint64) Schedule {
 	return s
 }
 
-func TestDamagedPages(t *testing.T) {
-	for i := range uint64(count() / 5) {
-		s := withDamagedPages(*firstSeed + i)
+// withOtherLocales is withDamagedPages with up to two members that sort differently. In half of the
+// schedules they take the place of the damage.
+func withOtherLocales(seed uint64) Schedule {
+	s, r := withDamagedPages(seed), random{s: seed + 1<<32}
+	if r.chance(0.5) {
+		s.Faults = slices.DeleteFunc(s.Faults, func(f Fault) bool { return f.What == "damage-page" })
+	}
+	for range 1 + r.n(2) {
+		s.Faults = append(s.Faults, Fault{At: r.between(1000, 3000), What: "other-locale", Node: r.n(s.Nodes), For: 25000})
+	}
+	return s
+}
+
+func TestDamagedPages(t *testing.T) { runFlawed(t, withDamagedPages, count()/5) }
+func TestOtherLocales(t *testing.T) { runFlawed(t, withOtherLocales, count()/10) }
+
+func runFlawed(t *testing.T, generate func(uint64) Schedule, schedules int) {
+	for i := range uint64(schedules) {
+		s := generate(*firstSeed + i)
 		s.Mutation = mutation(t)
 		if r := Run(s, nil); r.Broken != "" {
 			kept(t, Shrink(s))

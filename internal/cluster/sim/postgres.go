@@ -168,6 +168,9 @@ func (n *node) look() cluster.Postgres {
 		Headroom: !n.diskFull && !n.dba.dataFull, DiskFull: n.diskFull || n.dba.dataFull, NoSpace: n.dba.dataFull, Space: n.dba.space, NeedsRestart: p.restart,
 		ReloadRejected: n.rejectLoad, NeedsClone: p.noClone || p.marked, ShutdownBlocked: p.blocked, WaitsCancelled: p.cancels,
 		Slots: slices.Clone(p.slots), SelfPromoted: p.endsSelfPromoted()}
+	if n.dba.incompatible && !v.Primary {
+		v.Problem, v.Incompatible = "it sorts text differently", true
+	}
 	if p.restart == cluster.RestartRequired {
 		v.Problem = "a limit is below the primary's"
 	}

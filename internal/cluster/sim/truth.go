@@ -8,6 +8,8 @@ import (
 
 // truth is what an observer who sees everything knows.
 type truth struct {
+	electingAt ms // when the last election began
+
 	acks    []ack // acknowledged to clients and not forgiven
 	content map[place]uint64
 	first   int // acknowledgements since calm began
@@ -148,6 +150,9 @@ func (w *World) stateChanged(e entry) {
 	}
 	if now.Epoch > old.Epoch && now.Electing() {
 		w.logf("state: epoch %d, an election", now.Epoch)
+		if !old.Electing() {
+			w.truth.electingAt = w.now
+		}
 		_, forced := w.consentFor(now.Epoch)
 		if len(now.S) == 0 && !forced {
 			w.fail("an election began although S is empty")

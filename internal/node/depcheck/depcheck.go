@@ -103,7 +103,8 @@ func (w *Watcher) Run(ctx context.Context) {
 		}
 		problem, text := judgeCollations(own, w.primary)
 		lack, lackText := judgeExtensions(w.lacking)
-		w.inst.ReportDependencies(cmp.Or(w.noLocale, problem, lack, w.preload, w.proc.Alarms.Active()[alarm.LoginsFail]))
+		incompatible := cmp.Or(w.noLocale, problem, lack, w.preload)
+		w.inst.ReportDependencies(cmp.Or(incompatible, w.proc.Alarms.Active()[alarm.LoginsFail]), incompatible != "")
 		w.proc.Alarms.Set(alarm.PreloadFails, w.preload)
 		w.proc.Alarms.Set(alarm.LocaleMissing, w.noLocale)
 		w.proc.Alarms.Set(alarm.CollationVersion, text)

@@ -180,7 +180,9 @@ func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, kno
 func (i *Instance) Dependencies(ctx context.Context) (all databases.Dependencies, err error) {
 	return i.databases.Dependencies(ctx)
 }
-func (i *Instance) ReportDependencies(problem string) { i.checker.ReportDependencies(problem) }
+func (i *Instance) ReportDependencies(problem string, incompatible bool) {
+	i.checker.ReportDependencies(problem, incompatible)
+}
 func (i *Instance) UnloggedTables(ctx context.Context) ([]string, error) {
 	return i.databases.UnloggedTables(ctx)
 }

@@ -85,6 +85,7 @@ type Checker struct {
 	last         checkResult
 	nodeFile     string
 	dependencies string // see ReportDependencies
+	incompatible bool   // likewise
 	// The texts of the configuration that was checked last, and of the last one that could start.
 	checkedConf, validConf map[string][]byte
 }
@@ -120,7 +121,7 @@ type checkResult struct {
 // Annotate adds the latest result to an observation of s.
 func (ck *Checker) Annotate(v *cluster.Postgres, s *postmaster.Server) {
 	ck.mu.Lock()
-	r, dependencies := ck.last, ck.dependencies
+	r, dependencies, incompatible := ck.last, ck.dependencies, ck.incompatible
 	ck.mu.Unlock()
 	v.Problem, v.NeedsRestart, v.CannotStart = r.files, cluster.RestartNone, r.start
 	if s == nil {
@@ -131,6 +132,7 @@ func (ck *Checker) Annotate(v *cluster.Postgres, s *postmaster.Server) {
 	if !v.Primary {
 		v.Problem = cmp.Or(v.Problem, dependencies)
 	}
+	v.Incompatible = incompatible && !v.Primary
 }
 
 // Run checks until ctx ends.
@@ -367,8 +369,9 @@ func (ck *Checker) restoreSignal(context.Context) error {
 }
 
 // ReportDependencies records why this member would serve its databases wrongly as the primary, or "".
-func (ck *Checker) ReportDependencies(problem string) {
+// incompatible says that the cause is on this host, so that another standby may do better.
+func (ck *Checker) ReportDependencies(problem string, incompatible bool) {
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	ck.dependencies = problem
+	ck.dependencies, ck.incompatible = problem, incompatible
 }

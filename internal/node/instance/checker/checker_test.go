@@ -10,7 +10,7 @@ import (
 func TestAnnotate(t *testing.T) {
 	checked, restarted := &postmaster.Server{}, &postmaster.Server{}
 	ck := &Checker{last: checkResult{of: checked, replay: "replay is paused", restart: cluster.RestartRequired}}
-	ck.ReportDependencies("an extension is missing")
+	ck.ReportDependencies("an extension is missing", true)
 	for _, c := range []struct {
 		name    string
 		server  *postmaster.Server
@@ -24,6 +24,9 @@ func TestAnnotate(t *testing.T) {
 	} {
 		v := cluster.Postgres{Primary: c.primary}
 		ck.Annotate(&v, c.server)
+		if v.Incompatible == c.primary {
+			t.Errorf("%s: Incompatible is %t", c.name, v.Incompatible)
+		}
 		if v.Problem != c.problem || v.NeedsRestart != c.restart {
 			t.Errorf("%s has the problem %q and restart need %d, want %q and %d", c.name, v.Problem, v.NeedsRestart, c.problem, c.restart)
 		}
