@@ -126,6 +126,10 @@ type ClusterState struct {
 	Upgrade Upgrade `json:"Upgrade,omitzero"`
 
 	Rollback Rollback `json:"Rollback,omitzero"` // format 3
+
+	// ModeIsDefault means that Mode is Preferred only because the cluster was too small for Required.
+	// It needs no new state format: if an older agent drops it, the mode stays as it is.
+	ModeIsDefault bool `json:"ModeIsDefault,omitempty"`
 }
 
 // Proposal is a write to the cluster state, conditional on what it was made from.

@@ -106,6 +106,7 @@ const (
 	RecoverySkipsArchive               // a recovery does not replay the archive
 	ReplaysGivenUp                     // the replay of the archive goes past a fork of the cluster's history
 	IncompatiblePromoted               // an election ignores that a standby sorts differently or lacks an extension
+	RaisesModeUnspared                 // a mode that nobody chose becomes required although no host can be spared
 	MutationEnd
 )
 

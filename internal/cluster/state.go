@@ -31,6 +31,7 @@ type Timing struct {
 	Retry      time.Duration // between attempts
 	Handover   time.Duration // bound of each part of a switchover
 	BackupStop time.Duration // bound of a fast stop
+	Spare      time.Duration // a mode that nobody chose becomes required once a host could be spared for so long
 }
 
 // State is everything that a node's agent knows. It is a value: Step never
@@ -88,8 +89,9 @@ type State struct {
 	probedAt   time.Duration // see probeLinks
 	checkLinks bool
 
-	drainUntil time.Duration // see drain
-	rollbackAt time.Duration // when this process learned that a rollback has elected its copies
+	sparesSince time.Duration // see raiseDefaultMode; 0: no host can be spared
+	drainUntil  time.Duration // see drain
+	rollbackAt  time.Duration // when this process learned that a rollback has elected its copies
 
 	spaceAt time.Duration // when no disk was full last
 	noSpace bool          // from Postgres.NoSpace until no disk is full

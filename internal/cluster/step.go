@@ -112,6 +112,7 @@ func (m *machine) tick() {
 	m.voterTick()
 	m.adaptRaftTimeouts()
 	m.probeLinks()
+	m.raiseDefaultMode()
 	if m.wantsRead() {
 		m.startRead()
 	}

@@ -73,8 +73,12 @@ func TestInitDefaults(t *testing.T) {
 			t.Errorf("%s: exit code %d\n%s", flags, code, &out)
 		}
 		text, err := os.ReadFile(filepath.Join(dir, "a", "node.yaml"))
-		if (err == nil) != (want.mode != "") || err == nil && !strings.Contains(string(text), "\nmode: "+want.mode+"\n") {
-			t.Errorf("%s: want mode %q, got %v\n%s", flags, want.mode, err, text)
+		if (err == nil) != (want.mode != "") || err == nil && !strings.Contains(out.String(), "The mode is "+want.mode) {
+			t.Errorf("%s: want mode %q, got %v\n%s", flags, want.mode, err, &out)
+		}
+		isWritten := want.mode == "required" || strings.Contains(flags, "--mode") // otherwise it would count as chosen
+		if strings.Contains(string(text), "\nmode: "+want.mode) != isWritten {
+			t.Errorf("%s: want mode %q to be written: %t\n%s", flags, want.mode, isWritten, text)
 		}
 	}
 }

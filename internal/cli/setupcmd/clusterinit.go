@@ -145,7 +145,7 @@ func runClusterInit(ctx context.Context, env command.Env, o clusterInit, name st
 	if len(o.nodes) < 3 {
 		fmt.Fprintln(env.Stderr, "Warning: automatic failover needs at least three members (a witness counts).")
 	}
-	result := Generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out), Mode: o.spec.Mode, ModeReason: o.modeReason, Description: inherited}
+	result := Generated{Cluster: name, Dir: o.out, CAKey: clustergen.CAKeyPath(o.out), Mode: o.mode(), ModeReason: o.modeReason, Description: inherited}
 	for _, n := range o.spec.Nodes {
 		result.Nodes = append(result.Nodes, generatedNode{n.Name, n.Address, filepath.Join(o.out, n.Name), o.layout.Etc})
 	}
@@ -196,15 +196,27 @@ func (o *clusterInit) chooseMode() error {
 	if err != nil {
 		return fmt.Errorf("invalid configuration: %w", err)
 	}
-	o.spec.Mode, o.modeReason = c.DefaultMode()
+	mode, whyNot := c.DefaultMode()
+	if whyNot == "" { // in node.yaml, preferred would count as a choice
+		o.spec.Mode = mode
+	}
+	o.modeReason = whyNot
 	return nil
+}
+
+// mode returns the mode in which the cluster will start, or "" if the archive decides.
+func (o *clusterInit) mode() string {
+	if o.modeReason != "" {
+		return config.ModePreferred
+	}
+	return o.spec.Mode
 }
 
 // modeAdvice says what the mode means for commits, and why a default is not required.
 func (o *clusterInit) modeAdvice() string {
 	const preferred = "The mode is preferred: without a standby, commits go on, and are on one disk."
 	switch {
-	case o.spec.Mode == "":
+	case o.mode() == "":
 		return "The first node takes the mode from the old cluster's archive."
 	case strings.EqualFold(o.spec.Mode, config.ModeRequired):
 		return "The mode is required: without enough standbys, commits wait, and are never on one disk only."
@@ -212,7 +224,7 @@ func (o *clusterInit) modeAdvice() string {
 		return preferred
 	}
 	return preferred + "\nMode required is the default only if commits survive the loss of any one host:\n" + o.modeReason +
-		".\nAfter adding members, run `holdfast cluster set --mode required`."
+		".\nThe mode becomes required once that has been so for a day, or with `holdfast cluster set --mode required`."
 }
 
 // initSteps explains how to start the generated cluster.

@@ -68,7 +68,8 @@ func newClusterLeaveCmd(env command.Env) *cobra.Command {
 		Use: "leave NODE", Short: "Remove a member from a running cluster",
 		Long: "Remove NODE, whether it is running or dead. A primary switches over first. The node's certificates\n" +
 			"are revoked, its replication slots are dropped, and its Postgres and agent stop. Its files stay.\n\n" +
-			"The command asks for confirmation if only two members or no synchronous standby would remain.",
+			"The command asks for confirmation if only two members or no synchronous standby would remain,\n" +
+			"or if mode required could no longer spare a host.",
 		Example: "  holdfast cluster leave a", Args: command.WantArgs(1, 1),
 	}
 	yes := cmd.Flags().Bool("yes", false, "do not ask for confirmation")

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -171,6 +172,17 @@ func syncGroup(r cluster.ClusterState, except cluster.NodeID) (names []cluster.N
 
 // LeaveWarning says what protection a removal gives up, if any.
 func LeaveWarning(r cluster.ClusterState, name cluster.NodeID) string {
+	warning := lostProtection(r, name)
+	all := func(cluster.NodeID) bool { return true }
+	rest := func(id cluster.NodeID) bool { return id != name }
+	if r.Mode != cluster.Required || !r.CanSpareHost(all) || r.CanSpareHost(rest) {
+		return warning
+	}
+	return strings.TrimSpace(fmt.Sprintf("%s\nWithout %s no host can be spared: in mode required, commits then wait while one is down. "+
+		"To let them go on with fewer copies, run `holdfast cluster set --mode preferred`.", warning, name))
+}
+
+func lostProtection(r cluster.ClusterState, name cluster.NodeID) string {
 	switch n, ok := r.Node(name); {
 	case !ok || n.Leaving:
 	case len(syncGroup(r, name)) == 1 && len(syncGroup(r, "")) > 1:

@@ -86,6 +86,7 @@ func StartPrimary(r *cluster.ClusterState) {
 // Set is `cluster set`. Nil and zero values stay as they are.
 func Set(r *cluster.ClusterState, mode *cluster.Mode, k int, crossZone *bool, members cluster.Membership) error {
 	before := *r
+	r.ModeIsDefault = r.ModeIsDefault && mode == nil
 	err := SetReplication(r, *cmp.Or(mode, &r.Mode), cmp.Or(k, r.WantK))
 	if err == nil && crossZone != nil {
 		err = SetCrossZone(r, *crossZone, members)

@@ -28,6 +28,7 @@ func (w *World) operate(at *node, what string, target *node, k int) {
 		})
 	}
 	set := func(mode *cluster.Mode, k int) {
+		w.truth.modeRequested = w.truth.modeRequested || mode != nil
 		at.update(func(r *cluster.ClusterState) error { return change.Set(r, mode, k, nil, at.roster) }, report)
 	}
 	at.tell(0, func() {

@@ -39,10 +39,10 @@ func withOtherLocales(seed uint64) Schedule {
 	return s
 }
 
-func TestDamagedPages(t *testing.T) { runFlawed(t, withDamagedPages, count()/5) }
-func TestOtherLocales(t *testing.T) { runFlawed(t, withOtherLocales, count()/10) }
+func TestDamagedPages(t *testing.T) { runGenerated(t, withDamagedPages, count()/5) }
+func TestOtherLocales(t *testing.T) { runGenerated(t, withOtherLocales, count()/10) }
 
-func runFlawed(t *testing.T, generate func(uint64) Schedule, schedules int) {
+func runGenerated(t *testing.T, generate func(uint64) Schedule, schedules int) {
 	for i := range uint64(schedules) {
 		s := generate(*firstSeed + i)
 		s.Mutation = mutation(t)

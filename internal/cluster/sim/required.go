@@ -70,3 +70,22 @@ func (w *World) checkRequired(n *node, lsn int) {
 		w.excuse(ExcuseSingleZone)
 	}
 }
+
+// checkModeRaise checks that the mode changes by itself only if nobody chose it, and only in a
+// cluster that would keep writing without any one host.
+func (w *World) checkModeRaise(old, now cluster.ClusterState) {
+	if old.Mode == now.Mode || !w.sch.DefaultMode || w.truth.modeRequested {
+		return
+	}
+	w.Cover.Events["ModeRaised"]++
+	candidates := 0
+	for _, n := range now.Nodes {
+		if !n.Witness && !n.Reader && !n.Leaving {
+			candidates++
+		}
+	}
+	enoughStandbys := len(now.S) > now.WantK || now.SpansZones() && len(now.S) >= now.WantK
+	if now.Mode != cluster.Required || candidates < now.WantK+2 || !enoughStandbys {
+		w.fail("the mode changed by itself, with %d members, S = %s and k = %d", candidates, members(now.S), now.WantK)
+	}
+}

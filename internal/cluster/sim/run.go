@@ -32,7 +32,7 @@ func NewWorld(s Schedule) *World {
 	w.truth.mustKeep = map[*cluster.Announcement]archived{}
 	w.truth.shown, w.truth.wal = map[cluster.Incarnation][]int{}, map[cluster.Incarnation][]rec{}
 	w.truth.rest = map[proposal][]cluster.Report{}
-	reg := cluster.ClusterState{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, CrossZone: s.Zones != "",
+	reg := cluster.ClusterState{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, ModeIsDefault: s.DefaultMode, CrossZone: s.Zones != "",
 		Chain: []cluster.Branch{{Epoch: 1, Timeline: 1}}}
 	var voters []uint64
 	base := []rec{{1, 1, false}, {1, 2, false}, {1, 3, false}}

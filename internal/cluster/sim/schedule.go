@@ -16,6 +16,7 @@ type Schedule struct {
 	Witness      bool // the last node holds no data
 	K            int
 	Mode         cluster.Mode
+	DefaultMode  bool    // nobody has chosen Mode
 	Loss         float64 // of messages
 	Twice        float64
 	Slow         float64
@@ -179,6 +180,9 @@ func (s Schedule) String() string {
 	if s.Founders > 0 {
 		fmt.Fprintf(&b, "founders %d\n", s.Founders)
 	}
+	if s.DefaultMode {
+		b.WriteString("default-mode\n")
+	}
 	if s.Zones != "" {
 		fmt.Fprintf(&b, "zones %s\n", s.Zones)
 	}
@@ -209,6 +213,8 @@ func Parse(text string) (Schedule, error) {
 			}
 		case strings.HasPrefix(t, "founders "):
 			_, err = fmt.Sscanf(t, "founders %d", &s.Founders)
+		case t == "default-mode":
+			s.DefaultMode = true
 		case strings.HasPrefix(t, "zones "):
 			s.Zones = strings.TrimPrefix(t, "zones ")
 		case strings.HasPrefix(t, "fault "):

@@ -77,6 +77,9 @@ func (s *Script) do(cmd string, args []string) error {
 	case "status":
 		s.status()
 		return nil
+	case "mode":
+		s.say("%s", map[cluster.Mode]string{cluster.Preferred: "preferred", cluster.Required: "required"}[s.w.state().Mode])
+		return nil
 	case "ready":
 		n, err := s.node(args[0])
 		if err == nil {
@@ -137,6 +140,8 @@ func (s *Script) cluster(args []string) error {
 			sch.Witness, err = true, nil
 		case "required":
 			sch.Mode, err = cluster.Required, nil
+		case "default-mode":
+			sch.DefaultMode, err = true, nil
 		case "zones":
 			sch.Zones, err = v, nil
 		case "absent":

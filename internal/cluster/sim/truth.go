@@ -8,7 +8,8 @@ import (
 
 // truth is what an observer who sees everything knows.
 type truth struct {
-	electingAt ms // when the last election began
+	modeRequested bool // a person has asked for a mode
+	electingAt    ms   // when the last election began
 
 	acks    []ack // acknowledged to clients and not forgiven
 	content map[place]uint64
@@ -131,6 +132,7 @@ func (w *World) stateChanged(e entry) {
 		w.fail("the register went back: epoch %d to %d", old.Epoch, now.Epoch)
 	}
 	w.checkRollbackStep(old, now)
+	w.checkModeRaise(old, now)
 	if now.Named > old.Named && now.Primary != old.Primary || now.Timeline != old.Timeline {
 		w.named(old, now, w.truth.rest[proposal{e.process, e.id}])
 	}

@@ -27,7 +27,7 @@ func Timing() cluster.Timing {
 		Heartbeat: 500 * time.Millisecond, Suspect: 1200 * time.Millisecond, Stall: 3500 * time.Millisecond, Veto: 2500 * time.Millisecond,
 		Grace: 1500 * time.Millisecond, SelfFence: 2500 * time.Millisecond, Remove: 2 * time.Second,
 		Steady: 800 * time.Millisecond, Degrade: 3 * time.Second, Retry: 1500 * time.Millisecond,
-		Handover: 2 * time.Second, BackupStop: time.Second,
+		Handover: 2 * time.Second, BackupStop: time.Second, Spare: 10 * time.Second,
 	}
 }
 

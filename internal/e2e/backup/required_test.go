@@ -154,3 +154,17 @@ func TestModeIsChosenAtBootstrap(t *testing.T) {
 	}
 	start(config.ModePreferred, "--from-archive", from)
 }
+
+// The simulator has the day after which such a mode becomes required.
+func TestSmallClusterRecordsThatNobodyChoseItsMode(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPatientCluster(t, clustertest.Options{Nodes: []string{"a"}, DefaultMode: true})
+	c.Bootstrap()
+	if s := c.AwaitHealthy(); s.Mode != config.ModePreferred || !s.ModeIsDefault {
+		t.Fatalf("the mode is %s, and ModeIsDefault is %t", s.Mode, s.ModeIsDefault)
+	}
+	c.Primary().MustRun("cluster", "set", "--mode", "preferred")
+	if c.AwaitHealthy().ModeIsDefault {
+		t.Error("a chosen mode still counts as the default")
+	}
+}

@@ -40,6 +40,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	}
 	s.Epoch, s.Primary, s.Electing, s.Timeline = uint64(r.Epoch), string(r.Primary.Node), s.Known && r.Electing(), uint32(r.Timeline)
 	s.K, s.WantK, s.Paused, s.Mode = r.K, r.WantK, r.Paused, "preferred"
+	s.ModeIsDefault = r.ModeIsDefault
 	if r.Mode == cluster.Required {
 		s.Mode = "required"
 	}

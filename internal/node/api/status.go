@@ -134,33 +134,34 @@ type Member struct {
 
 // Status is a cluster as one of its nodes sees it.
 type Status struct {
-	Cluster    string        `json:"cluster"`
-	Asked      string        `json:"asked"` // the node that answers
-	Known      bool          `json:"known"`
-	NoQuorum   bool          `json:"no_quorum,omitempty"`   // not Known, and waiting will not change that
-	WasStopped bool          `json:"was_stopped,omitempty"` // not Known, and the last state that Asked has stored is a stop
-	Epoch      uint64        `json:"epoch"`
-	Primary    string        `json:"primary"`                    // the last one named
-	Open       bool          `json:"open"`                       // it takes writes
-	Phase      cluster.Phase `json:"phase"`                      // of the primary, as it says
-	WritesFail string        `json:"writes_fail,omitempty"`      // why Open is false although the primary admits clients
-	Unproven   bool          `json:"commits_unproven,omitempty"` // Open, but no commit was seen lately
-	Electing   bool          `json:"electing"`
-	Timeline   uint32        `json:"timeline"`
-	S          []string      `json:"s"` // who may confirm a commit
-	K          int           `json:"k"` // how many of them must
-	WantK      int           `json:"want_k"`
-	Quorum     int           `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
-	Mode       string        `json:"mode"`
-	CrossZone  CrossZone     `json:"cross_zone,omitempty"`
-	Paused     bool          `json:"paused"`
-	Degraded   *Degraded     `json:"degraded,omitempty"`
-	Waiting    []string      `json:"waiting"`                   // what is being waited for, in words
-	Lowered    []string      `json:"lowered,omitempty"`         // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
-	Unlogged   []string      `json:"unlogged_tables,omitempty"` // the first ten that a failover empties, except the disposable ones
-	Members    []Member      `json:"members"`
-	Removed    []string      `json:"removed,omitempty"` // former members
-	Failovers  []Phases      `json:"failovers"`
+	Cluster       string        `json:"cluster"`
+	Asked         string        `json:"asked"` // the node that answers
+	Known         bool          `json:"known"`
+	NoQuorum      bool          `json:"no_quorum,omitempty"`   // not Known, and waiting will not change that
+	WasStopped    bool          `json:"was_stopped,omitempty"` // not Known, and the last state that Asked has stored is a stop
+	Epoch         uint64        `json:"epoch"`
+	Primary       string        `json:"primary"`                    // the last one named
+	Open          bool          `json:"open"`                       // it takes writes
+	Phase         cluster.Phase `json:"phase"`                      // of the primary, as it says
+	WritesFail    string        `json:"writes_fail,omitempty"`      // why Open is false although the primary admits clients
+	Unproven      bool          `json:"commits_unproven,omitempty"` // Open, but no commit was seen lately
+	Electing      bool          `json:"electing"`
+	Timeline      uint32        `json:"timeline"`
+	S             []string      `json:"s"` // who may confirm a commit
+	K             int           `json:"k"` // how many of them must
+	WantK         int           `json:"want_k"`
+	Quorum        int           `json:"promotion_quorum"` // how many of S an automatic promotion needs; 0: none is possible
+	Mode          string        `json:"mode"`
+	ModeIsDefault bool          `json:"mode_is_default,omitempty"` // it becomes required once the cluster could spare a host for a day
+	CrossZone     CrossZone     `json:"cross_zone,omitempty"`
+	Paused        bool          `json:"paused"`
+	Degraded      *Degraded     `json:"degraded,omitempty"`
+	Waiting       []string      `json:"waiting"`                   // what is being waited for, in words
+	Lowered       []string      `json:"lowered,omitempty"`         // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
+	Unlogged      []string      `json:"unlogged_tables,omitempty"` // the first ten that a failover empties, except the disposable ones
+	Members       []Member      `json:"members"`
+	Removed       []string      `json:"removed,omitempty"` // former members
+	Failovers     []Phases      `json:"failovers"`
 
 	Recovering        bool   `json:"recovering,omitempty"`         // `cluster recover` is running on the asked node
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // why its last recovery was rolled back

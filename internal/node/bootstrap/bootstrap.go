@@ -45,9 +45,10 @@ type Bootstrapper struct {
 	inst     *instance.Instance
 	backups  *backup.Service
 
-	promises  *promises
-	inherited *cluster.Settings // see inheritSettings
-	mode      string            // see chooseMode
+	promises      *promises
+	inherited     *cluster.Settings // see inheritSettings
+	mode          string            // see chooseMode
+	modeIsDefault bool              // likewise
 
 	mu        sync.Mutex
 	inspected *change.Founder // the disk as found at startup

@@ -108,9 +108,10 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 		nodes = append(nodes, cluster.Node{ID: cluster.NodeID(m.Name), Voter: lineage.FounderID(b.proc.CA, m.Name), Witness: m.Witness, Reader: m.Reader})
 	}
 	if b.mode == "" {
-		b.mode = b.chooseMode(ctx)
+		b.mode, b.modeIsDefault = b.chooseMode(ctx)
 	}
 	r := change.FirstState(cluster.Member{Node: b.proc.Self, Incarnation: inc}, history, nodes, process.ModeOf(b.mode), b.proc.Config.K)
+	r.ModeIsDefault = b.modeIsDefault
 	r.CommonFormat = store.OldestFormat // a founder may be silent; the leader raises it later
 	if b.inst.Adopted() {
 		r.Origin = time.Now().UnixMicro()
@@ -136,23 +137,23 @@ func (b *Bootstrapper) writeInitialState(ctx context.Context, inc cluster.Incarn
 }
 
 // chooseMode returns the mode of node.yaml. Without one, it returns that of the restored cluster,
-// or the default for these members.
-func (b *Bootstrapper) chooseMode(ctx context.Context) string {
+// or the default for these members. For isDefault, see cluster.ClusterState.ModeIsDefault.
+func (b *Bootstrapper) chooseMode(ctx context.Context) (mode string, isDefault bool) {
 	c := b.proc.Config
 	if c.ModeGiven() {
-		return c.Mode
+		return c.Mode, false
 	}
 	if c.FromArchive.URL != "" && len(c.Promotable()) > c.K { // with fewer, mode required would reject clients
 		old, err := backup.SourceDescription(ctx, c.FromArchive) // inherit reports a failure
 		if mode := old.Config().Mode; err == nil && mode != "" {
-			return mode
+			return mode, false
 		}
 	}
 	mode, whyNot := c.DefaultMode()
 	if whyNot != "" {
 		b.proc.Log.Warn("starting in mode preferred, because mode required could not spare a host", "reason", whyNot)
 	}
-	return mode
+	return mode, whyNot != ""
 }
 
 // restoreFirst creates the first data directory from from_archive, if that is set.

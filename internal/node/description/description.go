@@ -90,6 +90,8 @@ func OfCluster(c config.Node, r cluster.ClusterState) Description {
 	c.Mode, c.K, c.CrossZone = config.ModePreferred, r.WantK, r.CrossZone
 	if r.Mode == cluster.Required {
 		c.Mode = config.ModeRequired
+	} else if r.ModeIsDefault {
+		c.Mode = "" // a restored cluster gets its own default
 	}
 	d := Of(&c)
 	d.Settings = d.publicSettings(KeySettings, r.Settings.Values)

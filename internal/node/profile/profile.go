@@ -57,5 +57,6 @@ func (p Profile) Timing(flush time.Duration, c config.Timing) cluster.Timing {
 		Stall: 6*unit + p.Patience,
 		Veto:  4 * unit, Grace: 2 * unit, Steady: 2 * unit, Retry: unit,
 		Handover: 10*unit + p.Patience, BackupStop: 6*unit + p.Patience,
+		Spare: 24 * time.Hour,
 	}
 }

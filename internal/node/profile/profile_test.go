@@ -14,7 +14,7 @@ import (
 func TestDefaultProfile(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	want := cluster.Timing{Heartbeat: 100 * ms, Suspect: 500 * ms, Stall: 3 * s, Veto: 2 * s, Grace: s, SelfFence: 2 * s, Remove: 2 * s,
-		Steady: s, Degrade: 10 * s, Retry: 500 * ms, Handover: 5 * s, BackupStop: 3 * s}
+		Steady: s, Degrade: 10 * s, Retry: 500 * ms, Handover: 5 * s, BackupStop: 3 * s, Spare: 24 * time.Hour}
 	if got := Of(&config.Node{}).Timing(0, config.Timing{Degrade: "10s", Remove: "2s"}); got != want {
 		t.Errorf("timing = %+v, want %+v", got, want)
 	}
