@@ -75,5 +75,5 @@ experiments:
     disks: [cloud-volume]
   - <<: *fault
     experiment: lose-standbys
-    hold: 15 # longer than holdfast's timing.degrade
+    hold: 15
     repeat: 1

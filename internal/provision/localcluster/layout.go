@@ -157,7 +157,7 @@ func (c *Cluster) tmpfs() string {
 }
 
 func (c *Cluster) configure() error {
-	s := clustergen.Spec{Name: "demo", Mode: config.ModePreferred, Profile: c.o.Profile, K: 1, HBA: []string{"host all all 127.0.0.1/32 scram-sha-256"}}
+	s := clustergen.Spec{Name: "demo", Profile: c.o.Profile, K: 1, HBA: []string{"host all all 127.0.0.1/32 scram-sha-256"}}
 	for i, n := range c.Nodes {
 		port := c.o.Port + i
 		s.Nodes = append(s.Nodes, clustergen.Node{

@@ -23,7 +23,6 @@ import (
 // superuser, without TLS.
 const values = `{
 	"storage": {"className": %q, "size": %q},
-	"mode": "preferred",
 	"archive": {"url": "none"},
 	"resources": {"requests": {"cpu": "0", "memory": "0"}},
 	"app": {"user": "postgres", "database": "postgres"},
@@ -41,7 +40,7 @@ const (
 // Kinds returns the setup.
 func Kinds() []setup.Kind {
 	return []setup.Kind{{
-		Name: "holdfast-chart", About: "holdfast's Helm chart, three pods, commits wait for one of two standbys, mode preferred",
+		Name: "holdfast-chart", About: "holdfast's Helm chart, three pods, commits wait for one of two standbys, mode required",
 		Engine: setup.Postgres, Requires: []place.Capability{place.CanKubernetes, kubernetes.CanChart},
 		Hosts: 3, Standbys: 2, Heals: 5 * time.Second,
 		Faults: []setup.Fault{setup.HostPower, setup.PodDelete, setup.StandbyPostgres},

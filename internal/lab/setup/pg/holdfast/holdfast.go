@@ -115,7 +115,6 @@ func (p *holdfastCluster) init(ctx context.Context, c *managed.Cluster) (map[str
 		"cluster", "init", "lab", "--out", out, "--etc", p.etc(at), "--state", path.Join(at.Host.DataDir(), "state"), "--run", p.run(at),
 		"--data", at.PG.DataDir, "--bin", at.PG.BinDir, "--user", at.Host.User(), "--profile", p.profile,
 		"--hba", "host all all all scram-sha-256", "--hba", "local all all scram-sha-256",
-		"--mode", "preferred", // like the setups that it is compared with
 		"--archive", "none", // initFlags may name one
 	}
 	args = append(args, p.initFlags...)
