@@ -3,7 +3,8 @@ package cluster
 import "slices"
 
 // This file keeps damaged pages from spreading. The agent finds them; the core decides who is
-// promoted, who is the source of a clone, and when a damaged standby is rebuilt.
+// promoted, who is the source of a clone, when a damaged standby is rebuilt, and when a damaged
+// primary switches over.
 
 // Pages is what the page check knows about one data directory.
 type Pages struct {
@@ -18,12 +19,20 @@ type Pages struct {
 	// Recurred means that the first check after a rebuild found this damage. Its cause is then
 	// on the host, and another rebuild would not cure it.
 	Recurred bool `json:"Recurred,omitempty"`
+	// Proven means that some page is certainly wrong here, and does not merely differ from one other copy.
+	Proven bool `json:"Proven,omitempty"`
 }
 
 // PagesChecked carries the page check's latest result. A stored result precedes Started.
 type PagesChecked struct{ Pages Pages }
 
 func (PagesChecked) event() {}
+
+// SwitchedForDamage says that this node has stored that it begins a switchover for damage as the
+// primary of Timeline. It is repeated at each start of the agent.
+type SwitchedForDamage struct{ Timeline Timeline }
+
+func (SwitchedForDamage) event() {}
 
 // damagedCloneTries bounds the failed clones after which a damaged standby streams again.
 const damagedCloneTries = 3
@@ -134,6 +143,49 @@ func (m *machine) reinitRisk(id NodeID) string {
 		return ""
 	}
 	return string(id) + " may hold the only good copy of the primary's damaged pages, and no other member is sound: run `holdfast pages status` for the procedure"
+}
+
+// DamageSwitchover is the switchover that a damaged primary makes by itself. The agent carries it
+// out, unless it needs a person's consent.
+type DamageSwitchover struct {
+	Wanted bool
+	To     NodeID // empty until a standby can take over
+}
+
+func (m *machine) damageSwitchover() (d DamageSwitchover) {
+	r, own := m.cluster, m.ownPages()
+	if !own.Proven || r.Primary != m.self() || r.Paused || r.Upgrade.Active() || r.Rollback.Active() {
+		return d
+	}
+	if m.hasSwitchedForDamage() && !m.is(SwitchesForDamageAgain) {
+		return d
+	}
+	d.Wanted = true
+	if m.lead.phase != leadOpen || m.hand.phase != handNone || m.sync.change != changeNone || m.op.id != 0 || m.prop.id != 0 {
+		return d
+	}
+	for _, s := range r.S {
+		if m.unfit(s.Node) != "" || m.wantedOut(s) || m.toRebuild(s) {
+			continue
+		}
+		hb := m.peer(s.Node).hb
+		checkedSince := hb.Member == s && slices.Contains(hb.Pages.Covers, own.Case) || m.is(SwitchesToUnchecked)
+		if checkedSince && hb.Disk && hb.Space != SpaceReserve && hb.CannotStart == "" {
+			d.To = s.Node
+			break
+		}
+	}
+	return d
+}
+
+// hasSwitchedForDamage reports whether such a switchover was tried on this timeline, or began it.
+// Some damage shows only on a primary, and would otherwise send the role round the members for ever.
+func (m *machine) hasSwitchedForDamage() bool {
+	recent := m.cluster.Chain[max(0, len(m.cluster.Chain)-2):]
+	isRecent := func(t Timeline) bool {
+		return slices.ContainsFunc(recent, func(b Branch) bool { return b.Timeline == t })
+	}
+	return isRecent(m.switchedForDamage) || slices.ContainsFunc(m.peers, func(p peer) bool { return isRecent(p.hb.SwitchedForDamage) })
 }
 
 // flaw ranks what a member would get wrong as the primary. Damage is the worst: it loses rows for

@@ -46,6 +46,8 @@ type Heartbeat struct {
 	Space Space `json:"Space,omitempty"`
 	// DiskFull: see Postgres.
 	DiskFull bool `json:"DiskFull,omitempty"`
+	// SwitchedForDamage: see the event of that name.
+	SwitchedForDamage Timeline `json:"SwitchedForDamage,omitempty"`
 	// Incompatible: see Postgres.
 	Incompatible bool `json:"Incompatible,omitempty"`
 

@@ -107,6 +107,8 @@ const (
 	ReplaysGivenUp                     // the replay of the archive goes past a fork of the cluster's history
 	IncompatiblePromoted               // an election ignores that a standby sorts differently or lacks an extension
 	RaisesModeUnspared                 // a mode that nobody chose becomes required although no host can be spared
+	SwitchesToUnchecked                // a damaged primary switches over to a standby that was not checked since
+	SwitchesForDamageAgain             // the successor of a damaged primary switches over by itself too
 	MutationEnd
 )
 

@@ -89,9 +89,11 @@ type State struct {
 	probedAt   time.Duration // see probeLinks
 	checkLinks bool
 
-	sparesSince time.Duration // see raiseDefaultMode; 0: no host can be spared
-	drainUntil  time.Duration // see drain
-	rollbackAt  time.Duration // when this process learned that a rollback has elected its copies
+	sparesSince       time.Duration // see raiseDefaultMode; 0: no host can be spared
+	switchedForDamage Timeline      // see SwitchedForDamage
+
+	drainUntil time.Duration // see drain
+	rollbackAt time.Duration // when this process learned that a rollback has elected its copies
 
 	spaceAt time.Duration // when no disk was full last
 	noSpace bool          // from Postgres.NoSpace until no disk is full
@@ -292,6 +294,7 @@ type View struct {
 	Promise      Epoch
 	Recruited    Epoch // reported to this epoch's election; 0: none
 	Space        SpaceView
+	Damage       DamageSwitchover
 	Alarms       []alarm.Kind
 	Marks        uint64 // bits by Mark
 }
@@ -302,7 +305,8 @@ func (s State) View() View {
 		Open: s.lead.phase == leadOpen, Phase: leadNames[s.lead.phase], Busy: s.op.id != 0, Recloning: s.op.id != 0 && s.op.kind == opReclone,
 		Promise: s.promise, Marks: s.marks}
 	v.Overloaded, v.ProbeFails = s.overload.at != 0 && s.now-s.overload.at < s.cfg.Timing.SlowLimit(), !s.probeOK
-	v.Space = (&machine{State: s}).spaceView()
+	m := &machine{State: s}
+	v.Space, v.Damage = m.spaceView(), m.damageSwitchover()
 	v.Unpolled = !s.pgKnown && !s.cfg.Witness
 	v.HandingOver = s.hand.phase != handNone && !s.hand.restart
 	v.Restarting = s.hand.restart || s.restart.turn == TurnTaken

@@ -50,6 +50,8 @@ func Step(s State, ev Event) (State, []Effect) {
 		m.observe(e.Postgres)
 	case PagesChecked:
 		m.pages = e.Pages
+	case SwitchedForDamage:
+		m.switchedForDamage = e.Timeline
 	case Done:
 		m.done(e)
 	case Reloaded:
@@ -345,7 +347,8 @@ func (m *machine) ownHeartbeat() Heartbeat {
 		ReportsBlocked: true, Listening: m.pg.Running && !m.pg.Foreign && m.refuses == RefusesNone, Blocked: m.ownBlocked(), HasSuccessor: m.hasSuccessor(),
 		Problem: m.ownProblem(), NotStreaming: m.pg.Exists && !m.pg.Primary && m.pg.Upstream == "", Restart: m.restart.turn, Draining: m.now < m.drainUntil,
 		Unpolled: !m.pgKnown && !m.cfg.Witness && m.probeOK, Overloaded: m.overloaded(), ListenQueuesFree: m.overloaded() && m.overload.load.ListenQueuesFree,
-		Space: m.pg.Space, DiskFull: m.pg.DiskFull, Incompatible: m.pg.Incompatible, DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain()}
+		Space: m.pg.Space, DiskFull: m.pg.DiskFull, Incompatible: m.pg.Incompatible, DiskHangs: m.overload.diskHangs, DeposedInVain: m.deposedInVain(),
+		SwitchedForDamage: m.switchedForDamage}
 }
 
 func (m *machine) sendHeartbeats() {

@@ -182,6 +182,7 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	a.Work.Go(func() { a.upgrade.Run(ctx) })
 	a.Work.Go(func() { a.rollback.Run(ctx) })
 	a.Work.Go(func() { a.collations.Run(ctx) })
+	a.Work.Go(func() { a.admin.SwitchOverForDamage(ctx) })
 	a.Work.Go(func() { a.reload.applyHeldRules(ctx); a.reload.watchNodeFile(ctx) })
 	a.Work.Go(func() { a.Platform().Run(ctx, ctl) })
 	return newEventLoop(a, ctl.roleWake).run(ctx, disk)

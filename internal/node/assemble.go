@@ -101,6 +101,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 		Restored:       func() *api.RestoredCopy { return a.rollback.Restored() },
+		SwitchesOver:   func() bool { return a.admin.WillSwitchOverForDamage() },
 		PostgresUpdate: a.host.updates.Waiting,
 	})
 	a.reload.notify = a.status.Notifications

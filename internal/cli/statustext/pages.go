@@ -115,12 +115,13 @@ func pageNotes(m api.Member, now time.Time) (notes []string) {
 
 // damageProcedure returns the next steps, or "" if nothing is damaged.
 func damageProcedure(s api.Status) string {
-	var primaryDamaged bool
+	var primaryDamaged, switchesOver bool
 	var damaged, sound []api.Member // standbys and read replicas
 	for _, m := range DataMembers(s) {
 		switch {
 		case m.Node == s.Primary:
 			primaryDamaged = IsDamaged(m)
+			switchesOver = primaryDamaged && m.Pages != nil && m.Pages.SwitchesOver
 		case IsDamaged(m):
 			damaged = append(damaged, m)
 		case m.Promotable:
@@ -138,6 +139,9 @@ func damageProcedure(s api.Status) string {
 	switch {
 	case slices.ContainsFunc(s.Members, isDisputed):
 		why = "Members have different versions of a page, and there is no majority. Start any member that is down. Otherwise choose the right version, as " + PagesManual + " describes."
+	case switchesOver && len(sound) > 0:
+		why = s.Primary + " switches over by itself as soon as a standby has passed a new check. The first command waits for that check. If " + s.Primary + " stays the primary, the last one says what to do." + noRewrite
+		steps = []string{"holdfast pages check " + sound[0].Node, "holdfast pages status"}
 	case primaryDamaged && len(sound) > 0:
 		why = "Move the primary to a sound member now. " + s.Primary + " is then a damaged standby, and the last command says how it is rebuilt." + noRewrite
 		steps = []string{"holdfast pages check " + sound[0].Node, "holdfast switchover " + sound[0].Node, "holdfast pages status"}

@@ -10,6 +10,8 @@ type dbaState struct {
 	dataFull     bool // the WAL still has space
 	cannotStart  bool // nor be promoted
 	space        cluster.Space
+	unlogged     bool // a switchover needs consent
+	disputed     bool // damage here is only a disagreement of two copies
 	incompatible bool // see cluster.Postgres
 }
 
@@ -36,6 +38,11 @@ func (w *World) applyDBA(what string, n *node) bool {
 		n.dba.cannotStart = true
 	case "other-locale":
 		n.dba.incompatible = true
+	case "unlogged-table":
+		n.dba.unlogged = true
+	case "dispute-page":
+		n.dba.disputed = true
+		n.damagePage()
 	case "damage-page":
 		n.damagePage()
 	case "failing-disk":

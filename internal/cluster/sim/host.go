@@ -77,6 +77,7 @@ func (n *node) tick() {
 	if !n.witness {
 		n.deliver(cluster.PostgresSeen{Postgres: n.look()})
 		n.checkPages()
+		n.switchForDamage()
 		n.deliver(n.probe())
 	}
 	n.deliver(cluster.Tick{Now: n.clock(), Wall: time.Duration(n.w.now) * time.Millisecond})

@@ -99,6 +99,7 @@ func TestMutationSample(t *testing.T) {
 		"recovery":  {cluster.RecoveryIgnoresLife, cluster.LogBeforeRevocation, cluster.FormerLogNotKept, cluster.FormerLogDiscardedEarly, cluster.RollbackAlwaysRemovesLog, cluster.RollbackEndsEarly},
 		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
 		"archive":   {cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp},
+		"damage":    {cluster.SwitchesToUnchecked, cluster.SwitchesForDamageAgain},
 		"mode":      {cluster.RaisesModeUnspared},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
@@ -140,6 +141,8 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = withOtherLocales
 	case cluster.RaisesModeUnspared:
 		generate = withDefaultMode
+	case cluster.SwitchesToUnchecked, cluster.SwitchesForDamageAgain:
+		generate = withDamagedPrimaries
 	case cluster.SlowIsDead, cluster.RepeatsVainFailover:
 		generate = generateStorm
 	case cluster.RequiredUnblocked, cluster.RequiredGoesShort:

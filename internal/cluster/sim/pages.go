@@ -36,9 +36,9 @@ func (n *node) checkPages() {
 	if n.pg.running && n.w.now-s.began >= pageCheckTakes {
 		s.result.Covers, s.heard, s.began = s.heard, nil, n.w.now
 		if s.bad == 0 {
-			s.result.Damage, s.result.Case = "", 0
+			s.result.Damage, s.result.Case, s.result.Proven = "", 0, false
 		} else if s.result.Case == 0 {
-			s.result.Damage, s.result.Case = "table t", n.w.uid()
+			s.result.Damage, s.result.Case, s.result.Proven = "table t", n.w.uid(), !n.dba.disputed
 			for _, o := range n.w.nodes {
 				s.badElsewhere[o.i] = o.pg.pages.bad
 			}
@@ -48,6 +48,39 @@ func (n *node) checkPages() {
 		}
 	}
 	n.deliver(cluster.PagesChecked{Pages: s.result})
+}
+
+// switchForDamage is the agent's part of cluster.DamageSwitchover.
+func (n *node) switchForDamage() {
+	if !n.w.damagesPages {
+		return
+	}
+	n.deliver(cluster.SwitchedForDamage{Timeline: n.switchedForDamage})
+	v := n.st.View()
+	if v.Damage.To == "" || n.dba.unlogged || !n.alive {
+		return
+	}
+	n.checkDamageSwitchover(v)
+	n.w.logf("%s: switches over for damage, to %s", n.id, v.Damage.To)
+	n.switchedForDamage = v.ClusterState.Timeline
+	n.deliver(cluster.SwitchedForDamage{Timeline: n.switchedForDamage})
+	n.deliver(cluster.Command{Kind: cluster.Switchover, Node: v.Damage.To})
+}
+
+// checkDamageSwitchover checks that the target has no older damage, and that the role does not go round.
+func (n *node) checkDamageSwitchover(v cluster.View) {
+	to, chain := n.w.find(v.Damage.To), v.ClusterState.Chain
+	if to.pg.pages.bad&n.pg.pages.badElsewhere[to.i] != 0 {
+		n.w.fail("%s switches over for damage to %s, which has been damaged for longer", n.id, to.id)
+	}
+	for _, o := range n.w.nodes {
+		isHeard := o == n || n.heartbeats[o.i].SwitchedForDamage == o.switchedForDamage
+		for _, b := range chain[max(0, len(chain)-2):] {
+			if isHeard && b.Timeline == o.switchedForDamage {
+				n.w.fail("%s switches over for damage, although %s did so on timeline %d", n.id, o.id, b.Timeline)
+			}
+		}
+	}
 }
 
 // damagePage damages the page with the node's number, so that two nodes never share one.

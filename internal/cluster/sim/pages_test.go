@@ -39,6 +39,21 @@ func withOtherLocales(seed uint64) Schedule {
 	return s
 }
 
+// withDamagedPrimaries damages the first primary, and other members shortly before or well after it.
+func withDamagedPrimaries(seed uint64) Schedule {
+	s, r := generateForMoreFaults(seed), random{s: ^seed}
+	at := r.between(2000, 5000)
+	s.Faults = slices.DeleteFunc(s.Faults, func(f Fault) bool { return f.At < at+2000 })
+	s.Faults = append(s.Faults, Fault{At: at, What: "damage-page"})
+	for range r.n(3) {
+		when := []ms{at - r.between(0, 500), at + r.between(6000, 12000)}[r.n(2)]
+		s.Faults = append(s.Faults, Fault{At: when, What: "damage-page", Node: 1 + r.n(s.Nodes-1)})
+	}
+	return s
+}
+
+func TestDamagedPrimaries(t *testing.T) { runGenerated(t, withDamagedPrimaries, count()/5) }
+
 func TestDamagedPages(t *testing.T) { runGenerated(t, withDamagedPages, count()/5) }
 func TestOtherLocales(t *testing.T) { runGenerated(t, withOtherLocales, count()/10) }
 

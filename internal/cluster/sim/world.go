@@ -158,6 +158,8 @@ type World struct {
 
 // node is one host with what is on it.
 type node struct {
+	switchedForDamage cluster.Timeline // in the state directory
+
 	lifecycleState
 	upgradeState
 	rollbackState

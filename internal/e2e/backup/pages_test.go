@@ -194,6 +194,7 @@ func (c fixture) lastBackupMember() string {
 func TestDamagedPages(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newPagesCluster(t, clustertest.Options{})
+	c.needConsent()
 	c.createTables("t", "u")
 	a, b := c.Primary(), c.Standbys()[0]
 	a.MustRun("pause") // holds the rebuild back
@@ -201,7 +202,7 @@ func TestDamagedPages(t *testing.T) {
 	c.damageRelation(b, "public.u", flipBytes)
 	procedure := c.checkPages(3)
 	c.wantText(a.MustRun("status"), "Pages: DAMAGED on "+a.Name+", "+b.Name, "damaged pages on "+b.Name+": table public.u in database app", "is zeroed")
-	if r := a.Run("switchover", b.Name); r.Code == 0 || !strings.Contains(r.Stderr, "damaged pages in table public.u") {
+	if r := a.Run("switchover", b.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Stderr, "damaged pages in table public.u") {
 		t.Fatalf("a switchover to the damaged standby: %s", r)
 	}
 	if r := a.Run("cluster", "leave", c.Standbys()[1].Name, "--yes"); r.Code != 4 || !strings.Contains(r.Stderr, "only good copy") {
@@ -211,7 +212,43 @@ func TestDamagedPages(t *testing.T) {
 	c.Await("a rebuild beside the damaged primary", func(s api.Status) bool {
 		return s.FailoverReady && len(s.S) == 2 && slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Node == b.Name && !m.Pages.Damaged() })
 	})
+	if c.Primary() != a {
+		t.Fatal("the primary has switched over without consent")
+	}
+	a.MustRun("pause") // or it would now switch over by itself
+	a.Exec(clustertest.AppUser, "DROP TABLE public.cache")
 	c.follow(procedure)
+	a.MustRun("resume")
+	c.awaitSound("t", "u")
+}
+
+// needConsent keeps a damaged primary from switching over by itself.
+func (c fixture) needConsent() {
+	c.Primary().Exec(clustertest.AppUser, "CREATE UNLOGGED TABLE public.cache AS SELECT 1")
+}
+
+func TestDamagedPrimarySwitchesOverOnce(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newPagesCluster(t, clustertest.Options{})
+	c.createTables("t")
+	a := c.Primary()
+	c.damageRelation(a, "public.t", zeroBlock)
+	c.checkPages(3, a.Name)
+	c.Await("a switchover", func(s api.Status) bool { return s.Open && s.Primary != a.Name })
+	c.awaitSound("t")
+
+	a.StopAgent() // it must remember
+	a.Start()
+	c.createTables("u")
+	b := c.Primary()
+	c.damageRelation(b, "public.u", zeroBlock)
+	c.checkPages(3, b.Name)
+	b.Run("pages", "check", a.Name)
+	time.Sleep(4 * time.Second)
+	if c.Primary() != b {
+		t.Fatal("the successor has switched over too")
+	}
+	c.follow(b.Run("pages", "status").Stdout)
 	c.awaitSound("t", "u")
 }
 
@@ -261,7 +298,7 @@ func TestKindsOfDamage(t *testing.T) {
 	c.Await("two findings fewer", func(s api.Status) bool { return len(s.Members[0].Pages.Damage) == 2 })
 	next := c.follow(a.Run("pages", "status").Stdout)
 	c.Await("sound standbys", func(s api.Status) bool { return s.FailoverReady && len(s.S) == 2 })
-	c.follow(next)
+	c.follow(next) // the primary then switches over by itself
 	c.awaitSound(tables[:6]...)
 	c.checkPages(0)
 }
@@ -371,6 +408,7 @@ func newTruncatedTable(t *testing.T) (fixture, *clustertest.Node) {
 	c := newPagesCluster(t, clustertest.Options{})
 	c.createTables("t")
 	a := c.Primary()
+	c.needConsent()
 	c.damageRelation(a, "public.t", cutFile)
 	a.MustRun("cluster", "stop") // empties the buffers
 	a.MustRun("cluster", "start")
@@ -386,7 +424,7 @@ func TestReusedHole(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c, a := newTruncatedTable(t)
 	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
-	a.MustRun("switchover") // its rebuild follows at once
+	a.MustRun("switchover", "--yes") // its rebuild follows at once
 	c.awaitAlarm("rows-lost", true)
 	c.wantText(a.MustRun("status"), "table public.t in database app", "--to-time")
 	c.wantText(c.Primary().MustRun("acknowledge", "rows-lost"), "Acknowledged rows-lost on "+a.Name, "table public.t")
@@ -536,6 +574,7 @@ func TestDamageWithoutChecksums(t *testing.T) {
 		c.must(c.asOwnerOf(n.DataDir(), "pg_checksums", "--disable", "-D", n.DataDir()))
 	}
 	a.MustRun("cluster", "start")
+	c.needConsent()
 	c.createTables("t")
 	c.damageRelation(a, "public.t", flipBytes)
 	a.EditConfig(func(text string) string { return strings.Replace(text, "rate: 500MB", "rate: 10MB\n  every: 1s", 1) })

@@ -32,7 +32,7 @@ func TestRecordPageCheck(t *testing.T) {
 	c, a := newTruncatedTable(t)
 	c.recordStateFile(a, "page-check/damaged", "pages.json", `"ended"`)
 	c.Primary().Exec(clustertest.AppUser, "INSERT INTO public.t SELECT n, md5(n::text) FROM generate_series(10000, 16000) n")
-	a.MustRun("switchover")
+	a.MustRun("switchover", "--yes")
 	c.recordStateFile(a, "page-check/overwritten", "rows-lost", "public.t")
 }
 

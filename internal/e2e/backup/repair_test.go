@@ -112,6 +112,7 @@ func TestReinitKeepsTheOnlyGoodPage(t *testing.T) {
 	c := newPagesCluster(t, clustertest.Options{})
 	c.createTables("t1")
 	primary, standbys := c.Primary(), c.Standbys()
+	c.needConsent()
 	c.damageRelation(primary, "public.t1", zeroBlock)
 	for _, n := range standbys {
 		c.AwaitHealthy()
@@ -127,6 +128,7 @@ func TestAutomaticRebuildChecksItsSource(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newCatchUpCluster(t, false, "--profile", "patient")
 	c.createTables("t1")
+	c.needConsent()
 	c.damageRelation(c.Primary(), "public.t1", zeroBlock)
 	c.AwaitHealthy()
 	n := c.Standbys()[0]

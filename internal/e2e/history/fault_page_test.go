@@ -2,7 +2,10 @@ package history
 
 import (
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
 // pageFaults are scripts that damage the file $1 in place. $2 is the file of a table of the same shape.
@@ -17,7 +20,8 @@ var pageFaults = []string{
 
 var printedStep = regexp.MustCompile(`(?m)^  \d\. holdfast (.*)$`)
 
-// damage-page damages a table on one member. A standby is rebuilt by itself, and the primary by the printed steps.
+// damage-page damages a table on one member. A standby is rebuilt by itself, and so is the
+// primary, unless it needs the printed steps.
 var _ = register(operation{name: "damage-page", kind: fault, weight: 2, claims: everything, run: func(a *act) func() {
 	a.holdfast("pages", "check") // damage in the first check after a rebuild would count as not cured
 	var files []string
@@ -37,6 +41,11 @@ var _ = register(operation{name: "damage-page", kind: fault, weight: 2, claims: 
 	if a.role != primary {
 		return nil
 	}
+	a.awaitStatus(recovery, "the damaged primary to switch over, or to leave that to a person", func(s api.Status) bool {
+		switchesOver := func(m api.Member) bool { return m.Pages != nil && m.Pages.SwitchesOver }
+		return s.Open && !slices.ContainsFunc(s.Members, switchesOver)
+	})
+	procedure, _ = a.command("pages", "status") // it fails while damage remains
 	for _, step := range printedStep.FindAllStringSubmatch(procedure, -1) {
 		_, err := a.command(confirmed(strings.Fields(step[1]))...)
 		if stillDamaged := exitCode(err) == exitDamaged && !strings.HasPrefix(step[1], "pages repair"); err != nil && !stillDamaged {

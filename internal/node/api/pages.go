@@ -19,6 +19,8 @@ type PageStatus struct {
 	Error       string        `json:"error,omitempty"` // why the check cannot go on
 	Damage      []PageFinding `json:"damage,omitempty"`
 	More        bool          `json:"more_damage,omitempty"` // than Damage lists
+	// SwitchesOver means that this damaged primary will switch over by itself, once a standby has passed a check.
+	SwitchesOver bool `json:"switches_over,omitempty"`
 	PageHistory
 }
 

@@ -46,6 +46,8 @@ type Admin struct {
 	pending pendingCommands
 
 	changingApps sync.Mutex
+
+	damageNeedsConsent atomic.Bool // see SwitchOverForDamage
 }
 
 // Parts are the other parts of the agent that commands use.
@@ -88,7 +90,7 @@ func (a *Admin) Run(ctx context.Context, c cluster.Command) (api.Reply, error) {
 	case c.Kind == cluster.Reinit && c.FullCopy:
 		return a.reinitInFull(ctx, c)
 	case stopsPrimary && a.inst != nil:
-		return a.switchOverOrRestart(ctx, c)
+		return a.switchOverOrRestart(ctx, c, a.askCore)
 	}
 	return a.askCore(ctx, c)
 }
@@ -102,8 +104,8 @@ func (a *Admin) forward(ctx context.Context, to cluster.NodeID, c cluster.Comman
 	return r, err
 }
 
-// switchOverOrRestart prepares Postgres, the proxies and the standbys, and then gives c to the core.
-func (a *Admin) switchOverOrRestart(ctx context.Context, c cluster.Command) (api.Reply, error) {
+// switchOverOrRestart prepares Postgres, the proxies and the standbys, and then gives c to run.
+func (a *Admin) switchOverOrRestart(ctx context.Context, c cluster.Command, run func(context.Context, cluster.Command) (api.Reply, error)) (api.Reply, error) {
 	if c.Kind == cluster.Switchover {
 		a.parts.Backups.AwaitFirstUpload(ctx)
 	} else if err := a.inst.CheckRestart(ctx); err != nil {
@@ -117,7 +119,7 @@ func (a *Admin) switchOverOrRestart(ctx context.Context, c cluster.Command) (api
 	}
 	return a.drainedCommand(ctx, c, func(ctx context.Context, c cluster.Command) (api.Reply, error) {
 		a.alertStandbys(ctx)
-		return a.askCore(ctx, c)
+		return run(ctx, c)
 	})
 }
 

@@ -355,7 +355,7 @@ func (s *Service) publish() {
 }
 
 func samePages(a, b cluster.Pages) bool {
-	return a.Of == b.Of && a.Damage == b.Damage && a.Case == b.Case && slices.Equal(a.Covers, b.Covers)
+	return a.Of == b.Of && a.Damage == b.Damage && a.Case == b.Case && a.Proven == b.Proven && slices.Equal(a.Covers, b.Covers)
 }
 
 // updateCase opens a case and a period of doubt when damage appears, and closes both when it is gone.
@@ -394,6 +394,7 @@ func (s *Service) save() {
 func (s *Service) Pages() (p cluster.Pages) {
 	s.update(func(v *savedState) {
 		p = cluster.Pages{Of: v.Incarnation, Case: v.Case, Covers: v.Covers, Recurred: v.OnProbation && v.Case != 0}
+		p.Proven = v.Case != 0 && slices.ContainsFunc(v.Findings, provesDamage)
 		if mutation.DamageNeedsReinit.Active() {
 			p.Covers = nil
 		}
@@ -404,4 +405,10 @@ func (s *Service) Pages() (p cluster.Pages) {
 		}
 	})
 	return p
+}
+
+// provesDamage reports whether a page was read, and is certainly wrong on this member. An unreadable
+// catalog is only an error of Postgres.
+func provesDamage(f api.PageFinding) bool {
+	return f.Problem != api.PageDisputed && f.Problem != api.PageCatalog
 }

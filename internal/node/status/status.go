@@ -39,6 +39,8 @@ type Reporter struct {
 
 // Sources are the other parts of the agent that a status describes. None may wait for I/O.
 type Sources struct {
+	SwitchesOver func() bool // see api.PageStatus
+
 	Backups *backup.Service    // nil on a witness
 	Pages   *pagecheck.Service // nil on a witness
 	Disks   *diskusage.Monitor
@@ -83,6 +85,7 @@ func (r *Reporter) Local() api.Local {
 	l.Uptime = time.Since(r.proc.Started)
 	if r.sources.Pages != nil {
 		l.Pages = new(r.sources.Pages.Status())
+		l.Pages.SwitchesOver = l.Pages.Damaged() && r.sources.SwitchesOver()
 	}
 	if r.sources.Backups != nil {
 		l.Archive, l.Backups = r.sources.Backups.Status(), r.sources.Backups.Overview()

@@ -68,7 +68,7 @@ var parts = map[string]part{
 		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap SmallClusterRecordsThatNobodyChoseItsMode")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
 			RecordDataWentBack`)},
-		{"damaged pages", in("e2e/backup", "DamagedPages ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
+		{"damaged pages", in("e2e/backup", "DamagedPages DamagedPrimarySwitchesOverOnce ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
 		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings BranchRemovesTheTriggersOfAFullDisk IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
