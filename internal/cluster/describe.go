@@ -61,6 +61,8 @@ func Describe(e Effect) string {
 		return "checkpoint and shut down Postgres"
 	case WriteRow:
 		return fmt.Sprintf("write the first commit of epoch %d", x.Epoch)
+	case CarryForward:
+		return "carry logins and sequences forward"
 	case Follow:
 		return fmt.Sprintf("follow %s in epoch %d", x.Upstream.Node, x.Epoch)
 	case Rewind:

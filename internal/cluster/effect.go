@@ -151,6 +151,15 @@ type Follow struct {
 	Upstream Member
 	Epoch    Epoch
 	Name     Member
+	// RejectsClients keeps readers out until a later Follow without it.
+	RejectsClients bool
+}
+
+// CarryForward applies the logins and sequences that this node has stored for the rollback that began
+// at Since, and flushes that. It does nothing if there are none, or if they have been applied.
+type CarryForward struct {
+	ID    uint64
+	Since uint64
 }
 
 // Rewind saves WAL that Upstream lacks aside, then makes the directory follow
@@ -253,6 +262,7 @@ func (StartPrimary) effect()       {}
 func (Promote) effect()            {}
 func (StopPostgres) effect()       {}
 func (Shutdown) effect()           {}
+func (CarryForward) effect()       {}
 func (WriteRow) effect()           {}
 func (Follow) effect()             {}
 func (Rewind) effect()             {}
@@ -270,7 +280,7 @@ func (Answer) effect()             {}
 
 // Effects returns one of each kind, for whoever wants to list them.
 func Effects() []Effect {
-	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, Send{}, ProbeLink{}, Ping{}, PingPostmaster{},
+	return []Effect{SaveDurable{}, ReadState{}, Propose{}, TransferLeadership{}, StartVoter{}, ReplaceVoter{}, CommitRecovery{}, CarryForward{}, Send{}, ProbeLink{}, Ping{}, PingPostmaster{},
 		SavePromise{}, UnlinkCredential{}, StopReceivers{}, InspectWAL{}, SetSSN{}, SampleLSN{}, Canary{}, AllowClients{},
 		RejectClients{}, StartPrimary{}, Promote{}, StopPostgres{}, Shutdown{}, WriteRow{}, Follow{}, Rewind{}, Reclone{},
 		FetchWAL{}, ReplayArchive{}, EnsureSlot{}, Archive{}, EndSenders{}, Alarm{}, Answer{}}

@@ -15,7 +15,7 @@ type following struct {
 	retryAt time.Duration
 	failed  Epoch         // whose primary a rebuild failed from, which is tried again at retryAt
 	loneAt  time.Duration // since when no stream is seen; 0: there is one
-
+	rejects bool          // the last Follow.RejectsClients
 }
 
 // later puts the next try off; another primary is tried at once.
@@ -78,14 +78,14 @@ func (m *machine) followStep() {
 		}
 		return
 	}
-	if m.follow.epoch != m.cluster.Epoch || !m.pg.Running {
+	if m.follow.epoch != m.cluster.Epoch || !m.pg.Running || m.follow.rejects && !m.awaitsCarried() {
 		if m.now < m.follow.retryAt {
 			return
 		}
 		if id := m.begin(opFollow); id != 0 {
-			m.follow.epoch = m.cluster.Epoch
+			m.follow.epoch, m.follow.rejects = m.cluster.Epoch, m.awaitsCarried()
 			m.mark(MarkFollow)
-			m.emit(Follow{ID: id, Upstream: m.cluster.Primary, Epoch: m.cluster.Epoch, Name: m.self()})
+			m.emit(Follow{ID: id, Upstream: m.cluster.Primary, Epoch: m.cluster.Epoch, Name: m.self(), RejectsClients: m.follow.rejects})
 		}
 		return
 	}

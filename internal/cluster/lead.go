@@ -45,6 +45,7 @@ type lead struct {
 	row      LSN
 	rowID    uint64
 	byCommit bool
+	carried  bool          // see mustCarryForward
 	broken   time.Duration // until then we hold that our directory does not fit; 0: it does
 	tries    int
 	retryAt  time.Duration
@@ -87,6 +88,10 @@ func (m *machine) leadStep() {
 		m.emit(RejectClients{})
 		m.lead.phase, m.lead.byCommit = leadUp, false
 		m.sync.change = changeNone
+	}
+	if m.lead.phase == leadOpen && m.stopsWrites() {
+		m.emit(RejectClients{})
+		m.lead.phase = leadConfirm
 	}
 	switch m.lead.phase {
 	case leadSettle:
@@ -197,6 +202,10 @@ func (m *machine) bringUp() {
 				m.emit(CommitRecovery{ID: m.begin(opCommitRecovery)})
 				return
 			}
+			if m.mustCarryForward() {
+				m.emit(CarryForward{ID: m.begin(opCarryForward), Since: m.cluster.Rollback.Since})
+				return
+			}
 			m.mark(MarkAdopt)
 			m.writeRow()
 			return
@@ -283,6 +292,9 @@ func (m *machine) writeRow() {
 func (m *machine) confirmed() bool {
 	if m.is(ClientsBeforeS) {
 		return m.flushed(m.sync.ssn.Names, m.lead.row) >= m.cluster.K
+	}
+	if m.stopsWrites() {
+		return false
 	}
 	if m.cluster.Upgrade.RejectsClients() || m.cluster.InS(m.self()) || m.sync.change != changeNone || !m.sync.inForce || !m.sync.is(m.steady()) {
 		return false

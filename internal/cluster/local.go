@@ -46,6 +46,11 @@ func (m *machine) opDone(kind opKind, e Done) {
 		}
 	case opShutdown:
 		m.shutdownDone(e)
+	case opCarryForward:
+		m.lead.carried = e.OK
+		if !e.OK {
+			m.lead.retryAt = m.now + m.cfg.Timing.Retry
+		}
 	case opFollow:
 		if !e.OK {
 			m.follow.epoch, m.follow.retryAt = 0, m.now+m.cfg.Timing.Heartbeat

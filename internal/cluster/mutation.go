@@ -109,6 +109,9 @@ const (
 	RaisesModeUnspared                 // a mode that nobody chose becomes required although no host can be spared
 	SwitchesToUnchecked                // a damaged primary switches over to a standby that was not checked since
 	SwitchesForDamageAgain             // the successor of a damaged primary switches over by itself too
+	CarriesWhileOpen                   // a rollback reads the logins and sequences while clients still write
+	ElectsWithoutCarried               // a rollback elects a copy whose member has not stored those values
+	AdmitsBeforeReplay                 // a standby admits readers before it has replayed those values
 	MutationEnd
 )
 

@@ -28,7 +28,7 @@ var mutationNames = [MutationEnd]string{
 	"required-unblocked", "required-goes-short", "refused-force-stays", "force-outlives-change", "recovery-ignores-lost-wal", "waits-for-wiped",
 	"gives-up-unarchived", "elects-unconfirmed-copy", "discards-offered-copy", "rollback-consent-stays", "rollback-unmarked", "elects-given-up",
 	"force-skips-archive", "force-ignores-unread-archive", "recovery-skips-archive", "replays-given-up",
-	"incompatible-promoted", "raises-mode-unspared", "switches-to-unchecked", "switches-for-damage-again",
+	"incompatible-promoted", "raises-mode-unspared", "switches-to-unchecked", "switches-for-damage-again", "carries-while-open", "elects-without-carried", "admits-before-replay",
 }
 
 func (m Mutation) String() string {

@@ -10,7 +10,7 @@ type RollbackPhase string
 
 // The phases. Package change has the transitions.
 const (
-	RollbackStopping  RollbackPhase = "stopping"  // the primary stops, and the archive receives its last WAL
+	RollbackStopping  RollbackPhase = "stopping"  // writes stop, the copies get the values to carry, and the archive receives the last WAL
 	RollbackStarting  RollbackPhase = "starting"  // the copies are elected, and the old state is given up
 	RollbackDone      RollbackPhase = "done"      // a primary has accepted writes on the new history
 	RollbackAbandoned RollbackPhase = "abandoned" // the old state was reopened
@@ -43,6 +43,10 @@ type Rollback struct {
 	GivenUp  Point `json:"GivenUp,omitzero"`   // the archive has this history
 	Reported bool  `json:"Reported,omitempty"` // the command has printed the outcome
 	Ended    int64 `json:"Ended,omitempty"`    // when writes opened, in seconds since 1970
+
+	// Opened is the end of the WAL when writes opened, which follows what was carried forward. It needs
+	// no new state format: without it, a standby that lags only admits its readers sooner.
+	Opened Point `json:"Opened,omitzero"`
 }
 
 // Active reports whether the rollback has begun and not ended.
@@ -97,4 +101,39 @@ func (m *machine) hasGivenUpWAL() bool {
 func (m *machine) awaitsRestoredPrimary() bool {
 	b := m.cluster.Rollback
 	return b.Phase == RollbackStarting && m.cluster.Epoch == b.Epoch+1 && m.now-m.rollbackAt < m.cfg.Timing.Handover
+}
+
+// stopsWrites reports whether the primary rejects clients, so that a rollback can read the final
+// values of its logins and sequences.
+func (m *machine) stopsWrites() bool {
+	return m.cluster.Rollback.Phase == RollbackStopping && !m.is(CarriesWhileOpen)
+}
+
+// mustCarryForward reports whether this primary has yet to apply those values. That precedes its epoch
+// row, so whoever confirms the row has them too.
+func (m *machine) mustCarryForward() bool {
+	return m.cluster.Rollback.Phase == RollbackStarting && !m.lead.carried
+}
+
+// mayLackCarried reports whether a standby outside S may have neither the values nor their WAL.
+func (m *machine) mayLackCarried(l link) bool {
+	return m.cluster.Rollback.Phase == RollbackStarting && l.flush < m.lead.row
+}
+
+// awaitsCarried reports whether this standby must reject clients, because it may still have the
+// passwords of a rollback's target.
+func (m *machine) awaitsCarried() bool {
+	b, chain := m.cluster.Rollback, m.cluster.Chain
+	if b.Phase == RollbackStarting {
+		return true
+	}
+	i := slices.IndexFunc(chain, func(x Branch) bool { return x.Timeline == b.Opened.Timeline })
+	if i < 0 || m.is(AdmitsBeforeReplay) {
+		return false
+	}
+	end := b.Opened.End
+	for _, later := range chain[i+1:] { // a failover may have dropped what followed the epoch row
+		end = min(end, later.Fork)
+	}
+	return m.pg.Replayed < end
 }

@@ -155,6 +155,7 @@ const (
 	opReclone
 	opFetch
 	opCommitRecovery
+	opCarryForward
 )
 
 type operation struct {

@@ -302,7 +302,7 @@ func (m *machine) considerAdd() bool {
 
 func (m *machine) steadily(l link) bool {
 	n, known := m.cluster.Node(l.member.Node)
-	if m.brokenReplay(l.member) || m.draining(l.member) {
+	if m.brokenReplay(l.member) || m.draining(l.member) || m.mayLackCarried(l) {
 		return false
 	}
 	steady := m.cfg.Timing.Steady

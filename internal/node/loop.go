@@ -245,6 +245,8 @@ func (l *eventLoop) do(e cluster.Effect) {
 		l.store.ReplaceVoter(x)
 	case cluster.CommitRecovery:
 		l.Work.Go(func() { l.Tell(cluster.Done{ID: x.ID, OK: l.recovery.Commit(l.Ctx)}) })
+	case cluster.CarryForward:
+		l.Work.Go(func() { l.Tell(cluster.Done{ID: x.ID, OK: l.rollback.CarryForward(l.Ctx, x.Since)}) })
 	case cluster.Send:
 		if hb, ok := x.Message.(cluster.Heartbeat); ok {
 			hb.Unready, hb.HandingOver = l.status.Unready(), l.obs.Latest().HandingOver

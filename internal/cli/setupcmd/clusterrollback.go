@@ -32,6 +32,7 @@ type rollbackCmd struct {
 	typed                      string // the flags that name the target
 	ageIdentityFile            string
 	acceptLoss                 []string
+	oldValues                  bool
 	dryRun, yes, abort, asJSON bool
 }
 
@@ -44,6 +45,7 @@ func newClusterRollbackCmd(env command.Env) *cobra.Command {
 		Short: "Move the cluster back to an earlier state",
 		Long: "Restore a copy beside the running database, show what changes, and ask. Then stop writes and move all\n" +
 			"members to the copy. Later commits stay in the archive, and --timeline alone brings them back.\n" +
+			"Passwords, LOGIN, VALID UNTIL and sequences keep their present values.\n" +
 			"Run an interrupted command again to continue it. See docs/cluster/rollback.md.",
 		Example: "  holdfast cluster rollback --to-time \"14:30 UTC\"\n  holdfast cluster rollback --before-xid 7421 --dry-run",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -64,6 +66,7 @@ func newClusterRollbackCmd(env command.Env) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&recovery.Options.Backup, "backup", "", "`ID` of the base backup (default: the newest that fits)")
 	flags.StringVar(&b.ageIdentityFile, "age-identity-file", "", "`file` with the private key of an encrypted archive")
+	flags.BoolVar(&b.oldValues, "old-values", false, "also take passwords, LOGIN, VALID UNTIL and sequences back to the target")
 	flags.BoolVar(&b.dryRun, "dry-run", false, "only restore the copy and show what would change")
 	flags.BoolVar(&b.abort, "abort", false, "remove the restored copies")
 	flags.BoolVar(&b.yes, "yes", false, "do not ask for confirmation")
@@ -202,7 +205,7 @@ func (b rollbackCmd) prepare(ctx context.Context, name string) (q api.RollbackRe
 	case err != nil:
 		return q, plan, err
 	}
-	q = api.RollbackRequest{Op: api.RollbackPreview, Location: q.Location, Copy: members[0].Copy.Incarnation, Typed: b.typed}
+	q = api.RollbackRequest{Op: api.RollbackPreview, Location: q.Location, Copy: members[0].Copy.Incarnation, Typed: b.typed, OldValues: b.oldValues}
 	shown, err := b.Ask(ctx, q)
 	q.Op, q.Since = api.RollbackStart, shown.Since
 	return q, newRollbackPlan(q.Location, members, shown.Preview), err
@@ -265,7 +268,7 @@ func (b rollbackCmd) follow(ctx context.Context, since uint64, changes *api.Chan
 	if err != nil {
 		fmt.Fprintf(b.env.Stderr, "Warning: cannot list the prepared transactions that have returned (%v). Check pg_prepared_xacts.\n", err)
 	}
-	result.Prepared = listed.Prepared
+	result.Prepared, result.NotCarried = listed.Prepared, listed.NotCarried
 	if err := command.PrintResult(b.env, b.asJSON, result, printRollbackResult); err != nil {
 		return err
 	}

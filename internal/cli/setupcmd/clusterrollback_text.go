@@ -56,7 +56,12 @@ func (p rollbackPlan) print(w io.Writer) {
 	}
 	fmt.Fprintln(w, "\nA rollback gives up every later commit in all databases, until it stops writes. The archive keeps them.")
 	printChanges(w, p.Changes)
-	fmt.Fprintln(w, "  - Grants and sequences go back too. The sequences then give out values again.")
+	if p.Changes.CarriesForward {
+		fmt.Fprintln(w, "  - Grants go back too, so rights that were revoked since return.")
+		fmt.Fprintln(w, "  - Passwords, LOGIN, VALID UNTIL and sequences keep their present values. If the mistake is in those, add --old-values.")
+	} else {
+		fmt.Fprintln(w, "  - Grants and sequences go back too. The sequences then give out values again.")
+	}
 	for _, text := range p.Notes {
 		fmt.Fprintln(w, "Note:", text)
 	}
@@ -74,8 +79,11 @@ func printChanges(w io.Writer, c api.Changes) {
 		{"Databases that return: %s.", c.DatabasesRestored},
 		{"Roles that are removed: %s.", c.RolesRemoved},
 		{"Roles that return: %s.", c.RolesRestored},
+		{"Roles that return without LOGIN: %s.", c.LoginsDisabled},
+		{"Roles that keep a password or login from after the target: %s.", c.LoginsCarried},
+		{"Sequences that cannot be carried forward, and may give out values again: %s.", c.SequencesNotCarried},
 		{"Roles that get their earlier password: %s.", c.PasswordsReverted},
-		{"Roles that get their earlier attributes or memberships, such as LOGIN or SUPERUSER: %s.", c.RightsReverted},
+		{"Roles that get their earlier attributes or memberships, such as SUPERUSER: %s.", c.RightsReverted},
 		{"Unlogged tables that lose their rows for good, because no backup holds them: %s.", c.UnloggedTables},
 		{"Logical slots that are dropped: %s. Their consumers keep the changes that are given up, and need a new copy.", c.LogicalSlots},
 		{"Physical slots that are dropped: %s. Create them again, and give their standbys or backup tools a new base backup.", c.PhysicalSlots},
@@ -99,7 +107,8 @@ type rollbackResult struct {
 	UndoCommand   string       `json:"undo_command"`
 	Changes       *api.Changes `json:"changes,omitempty"` // absent if an earlier run of the command has shown them
 
-	Prepared []api.PreparedTransaction `json:"prepared_transactions,omitempty"`
+	Prepared   []api.PreparedTransaction `json:"prepared_transactions,omitempty"`
+	NotCarried []string                  `json:"not_carried,omitempty"`
 }
 
 func newRollbackResult(s api.Status, changes *api.Changes, ageIdentityFile string) rollbackResult {
@@ -116,6 +125,9 @@ func printRollbackResult(w io.Writer, r rollbackResult) {
 	fmt.Fprintf(w, "Cluster %s is back at %s.\n%s accepts writes on timeline %d.\n", r.Cluster, r.To, r.Primary, r.Timeline)
 	fmt.Fprintf(w, "\nThe commits that were given up stay in the archive as long as its retention lasts.\n")
 	fmt.Fprintf(w, "  Read them:       %s\n  Bring them back: %s\n", r.BranchCommand, r.UndoCommand)
+	if len(r.NotCarried) > 0 {
+		fmt.Fprintf(w, "\nWarning: these were not carried forward, and are as at the target: %s.\n", admin.ListTables(r.NotCarried))
+	}
 	if len(r.Prepared) > 0 {
 		fmt.Fprintln(w, "\nThese transactions were prepared at the target, and hold their locks again. Their coordinator may not look for them.")
 		fmt.Fprintln(w, "End each with one of its statements, to match the other databases that took part:")

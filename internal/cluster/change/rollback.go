@@ -13,8 +13,9 @@ import (
 // primary's and the synchronous standbys' data directories. Before it, any failure reopens the old
 // state. After it, the core promotes the primary's copy as after an election.
 
-// Steps of a rollback. FinishArchive starts a task; see RollbackTracker.TaskEnded.
+// Steps of a rollback. SaveCarried and FinishArchive start a task; see RollbackTracker.CarriedSaved and TaskEnded.
 const (
+	SaveCarried   Step = "save-carried"   // read the logins and sequences, and store them on each member that has a copy
 	FinishArchive Step = "finish-archive" // upload the stopped primary's last WAL, and record where it ends
 	SwapCopy      Step = "swap-copy"      // the restored copy becomes the data directory
 
@@ -78,11 +79,13 @@ type RollbackConsent struct {
 	History []cluster.Branch // of To
 	Copies  []cluster.Member // those that end at To
 	Highest cluster.Timeline // in the archive
+	// OldValues leaves logins and sequences as they were at To.
+	OldValues bool
 
 	Mutation cluster.Mutation
 }
 
-// BeginRollback stops the primary, which is self.
+// BeginRollback stops writes on the primary, which is self. It is fenced once there is nothing to carry forward.
 func BeginRollback(r *cluster.ClusterState, self cluster.Member, c RollbackConsent) error {
 	i := slices.IndexFunc(c.Copies, func(m cluster.Member) bool { return m.Node == self.Node })
 	if i < 0 {
@@ -111,7 +114,7 @@ func BeginRollback(r *cluster.ClusterState, self cluster.Member, c RollbackConse
 	}
 	r.Rollback = cluster.Rollback{Phase: cluster.RollbackStopping, Since: r.Version + 1, Epoch: r.Epoch, Target: c.Target, To: c.To, History: c.History, Copies: copies}
 	r.LastTimeline = max(r.LastTimeline, r.Timeline, c.Highest)
-	setFenced(r, self.Node, true)
+	setFenced(r, self.Node, c.OldValues)
 	return nil
 }
 

@@ -27,8 +27,15 @@ func stoppedForRollback(t *testing.T) (cluster.ClusterState, *RollbackTracker, R
 		{Node: "a", Version: 8, Copy: 11, Postgres: cluster.Postgres{Incarnation: 1, History: history, End: 90}},
 		{Node: "b", Version: 8, Copy: 12},
 	}}
-	if steps := tracker.Advance(&r, f); !slices.Equal(steps, []Step{FinishArchive}) {
+	f.Members[0].Postgres.Running = true
+	if steps := tracker.Advance(&r, f); !slices.Equal(steps, []Step{SaveCarried}) {
 		t.Fatalf("the first steps are %v", steps)
+	}
+	tracker.CarriedSaved(r.Rollback.Since, []cluster.NodeID{"a", "b"}, "")
+	tracker.Advance(&r, f)
+	f.Members[0].Postgres.Running = false
+	if steps := tracker.Advance(&r, f); !slices.Equal(steps, []Step{FinishArchive}) {
+		t.Fatalf("the next steps are %v", steps)
 	}
 	return r, tracker, f
 }

@@ -1,6 +1,7 @@
 package change
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -26,6 +27,9 @@ type stopProgress struct {
 	began       time.Time
 	primaryAt   time.Time // when it last answered
 	confirmedAt time.Time // when all copies that are needed last were
+	saving      bool
+	savedOn     []cluster.NodeID // the members that have stored the values to carry; nil until SaveCarried ends
+	fencedAt    uint64           // a version of the cluster state in which the primary is fenced
 	archiving   bool
 	archived    cluster.Point
 	failure     string
@@ -63,6 +67,13 @@ func (t *RollbackTracker) TaskEnded(since uint64, archived cluster.Point, failur
 	}
 }
 
+// CarriedSaved takes the result of SaveCarried for the rollback that began at since.
+func (t *RollbackTracker) CarriedSaved(since uint64, on []cluster.NodeID, failure string) {
+	if t.stop.since == since {
+		t.stop.savedOn, t.stop.failure = append([]cluster.NodeID{}, on...), failure
+	}
+}
+
 // Advance edits r to enter the next phase, if the facts allow that. Every agent calls it repeatedly
 // with a linearizable read. The steps are returned once, and do not depend on the write of r.
 func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (steps []Step) {
@@ -72,7 +83,7 @@ func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (ste
 	b := &r.Rollback
 	stopping := b.Phase == cluster.RollbackStopping
 	if !stopping || t.stop.since != b.Since {
-		if t.stop.archiving {
+		if t.stop.saving || t.stop.archiving {
 			steps = append(steps, CancelTask)
 		}
 		t.stop = stopProgress{}
@@ -87,13 +98,16 @@ func (t *RollbackTracker) Advance(r *cluster.ClusterState, f RollbackFacts) (ste
 		}
 		steps = append(steps, t.advanceStopping(r, f)...)
 	case b.Phase == cluster.RollbackStarting && f.Open && f.Self == r.Primary.Node:
-		b.Phase, b.Ended = cluster.RollbackDone, f.Now.Unix()
+		if own, answers := f.member(f.Self); answers && own.Version >= r.Version { // its report is of this epoch
+			b.Phase, b.Ended, b.Opened = cluster.RollbackDone, f.Now.Unix(), cluster.Point{Timeline: r.Timeline, End: own.Postgres.End}
+		}
 	}
 	return steps
 }
 
 func (t *RollbackTracker) advanceStopping(r *cluster.ClusterState, f RollbackFacts) []Step {
 	b, p := r.Rollback, &t.stop
+	primary, _ := r.Node(r.Primary.Node)
 	if _, answers := f.member(r.Primary.Node); answers {
 		p.primaryAt = f.Now
 	}
@@ -107,8 +121,37 @@ func (t *RollbackTracker) advanceStopping(r *cluster.ClusterState, f RollbackFac
 		abandonRollback(r, "the primary's agent was interrupted")
 	case p.failure != "":
 		abandonRollback(r, p.failure)
-	default:
+	case primary.Fenced:
 		return t.advanceOnPrimary(r, f)
+	default:
+		return t.advanceSaving(r, f)
+	}
+	return nil
+}
+
+// advanceSaving fences the primary once the members that can succeed it have stored the values to
+// carry forward. Those are read after its clients are gone. S can change until the fence.
+func (t *RollbackTracker) advanceSaving(r *cluster.ClusterState, f RollbackFacts) []Step {
+	p := &t.stop
+	own, _ := f.member(f.Self)
+	isClosed := own.Version >= r.Rollback.Since && !f.Open && own.Postgres.Running && !own.Postgres.AcceptsClients
+	switch {
+	case p.savedOn != nil:
+		for _, m := range append([]cluster.Member{r.Primary}, r.S...) {
+			_, hasCopy := copyOf(r.Rollback.Copies, m.Node)
+			hasValues := slices.Contains(p.savedOn, m.Node) || t.Mutation.Is(cluster.ElectsWithoutCarried)
+			if !hasCopy || !hasValues {
+				abandonRollback(r, fmt.Sprintf("%s is synchronous, and has not stored the logins and sequences with a copy", m.Node))
+				return nil
+			}
+		}
+		p.confirmedAt = f.Now
+		setFenced(r, f.Self, true)
+	case f.Now.Sub(p.began) > t.Overdue:
+		abandonRollback(r, "the logins and sequences were not read in time")
+	case !p.saving && (isClosed || t.Mutation.Is(cluster.CarriesWhileOpen)):
+		p.saving = true
+		return []Step{SaveCarried}
 	}
 	return nil
 }
@@ -118,7 +161,8 @@ func (t *RollbackTracker) advanceOnPrimary(r *cluster.ClusterState, f RollbackFa
 	p := &t.stop
 	own, _ := f.member(f.Self)
 	pg := own.Postgres
-	stopped := own.Version >= r.Rollback.Since && !own.Busy && !pg.Running && !pg.AtLeast && pg.Incarnation == r.Primary.Incarnation
+	p.fencedAt = cmp.Or(p.fencedAt, r.Version)
+	stopped := own.Version >= p.fencedAt && !own.Busy && !pg.Running && !pg.AtLeast && pg.Incarnation == r.Primary.Incarnation
 	end := cluster.Point{Timeline: TimelineOf(pg), End: pg.End}
 	archived := stopped && (p.archived.Same(end) || t.Mutation.Is(cluster.GivesUpUnarchived))
 	lost, unconfirmed := t.checkCopies(*r, f)

@@ -268,6 +268,8 @@ func (n *node) do(e cluster.Effect) {
 		n.startVoter(x)
 	case cluster.ReplaceVoter:
 		n.replaceVoter(x)
+	case cluster.CarryForward:
+		n.carryForward(x)
 	case cluster.CommitRecovery:
 		n.commitRecovery(x.ID)
 	case cluster.Send:

@@ -49,6 +49,9 @@ func (n *node) doPG(e cluster.Effect) {
 	case cluster.Shutdown:
 		n.shutdown(x)
 	case cluster.Follow:
+		if !x.RejectsClients {
+			n.checkAdmitsWithCarried(n.st.View().ClusterState, p.replayed)
+		}
 		n.follow(x)
 	case cluster.Rewind:
 		n.rewind(x)

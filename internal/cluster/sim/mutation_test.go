@@ -100,6 +100,7 @@ func TestMutationSample(t *testing.T) {
 		"excuses":   {cluster.RequiredUnblocked, cluster.RefusedForceStays, cluster.ForceOutlivesChange, cluster.RecoveryIgnoresLostWAL, cluster.WaitsForWiped},
 		"archive":   {cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp},
 		"damage":    {cluster.SwitchesToUnchecked, cluster.SwitchesForDamageAgain},
+		"carry":     {cluster.CarriesWhileOpen, cluster.ElectsWithoutCarried, cluster.AdmitsBeforeReplay},
 		"mode":      {cluster.RaisesModeUnspared},
 		"overload":  {cluster.SlowIsDead, cluster.RepeatsVainFailover},
 		"rebuild":   {cluster.DeletesLastCopy, cluster.RepairsLastCopy, cluster.SwapsUnrecorded, cluster.RewindUnmarked},
@@ -149,7 +150,7 @@ func candidates(t *testing.T, m cluster.Mutation, seeds uint64) iter.Seq[Schedul
 		generate = generateRequired
 	case cluster.RefusedForceStays, cluster.ForceOutlivesChange:
 		generate = generateForce
-	case cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy:
+	case cluster.ElectsUnconfirmedCopy, cluster.DiscardsOfferedCopy, cluster.CarriesWhileOpen, cluster.ElectsWithoutCarried, cluster.AdmitsBeforeReplay:
 		generate = generateRollback
 	case cluster.ForceSkipsArchive, cluster.ForceIgnoresUnreadArchive, cluster.RecoverySkipsArchive, cluster.ReplaysGivenUp:
 		generate = generateArchive

@@ -19,6 +19,7 @@ const (
 // rollbackState is what a host keeps for rollbacks.
 type rollbackState struct {
 	restored *postgres // the complete copy beside the data directory
+	carried  carriedValues
 
 	rollbackJob
 }
@@ -42,6 +43,8 @@ type rollbackTruth struct {
 	replaced   [][]rec // those that a rollback has replaced, oldest first
 	kept       []rec   // the history that the last rollback elected
 	givenUp    []ack   // only the archive has them
+
+	carries map[uint64][]ack // by Rollback.Since, if it carries values forward: the records that apply them
 
 	ended int                           // counts the rollbacks that were committed or abandoned
 	shown map[cluster.Incarnation][]int // by copy: ended when an operator was shown it
@@ -81,7 +84,7 @@ func (n *node) requestRollback(back int, pause ms) {
 		n.tell(400, func() {
 			shown := n.w.truth.ended
 			consent := change.RollbackConsent{After: n.st.View().ClusterState.Rollback.Since, History: historyOf(wal),
-				To: cluster.Point{Timeline: wal[len(wal)-1].tl, End: cluster.LSN(len(wal))}, Mutation: n.w.sch.Mutation}
+				To: cluster.Point{Timeline: wal[len(wal)-1].tl, End: cluster.LSN(len(wal))}, OldValues: back%8 == 7, Mutation: n.w.sch.Mutation}
 			if n.st.View().ClusterState.Rollback.Phase == n.w.state().Rollback.Phase && !n.w.state().Rollback.Active() {
 				n.tell(pause, func() { n.confirmRollback(consent, wal, shown) })
 			}
@@ -246,6 +249,9 @@ func (n *node) advanceRollback(r *cluster.ClusterState, f change.RollbackFacts) 
 	for _, step := range n.rollbacks.Advance(r, f) {
 		switch step {
 		case change.CancelTask, change.ResumeProxies: // a task may end before it is cancelled, and there are no proxies
+		case change.SaveCarried:
+			copies := r.Rollback.Copies
+			n.tell(n.w.lifecycleRnd.between(0, 100), func() { n.saveCarried(since, copies) })
 		case change.FinishArchive:
 			n.tell(n.w.lifecycleRnd.between(0, 1000), func() { n.finishArchive(since) })
 		default:
@@ -305,6 +311,9 @@ func generateRollback(seed uint64) Schedule {
 	s.Faults = []Fault{{at, "roll-back", 0, 1 + r.n(150), r.between(0, 500)}, {second, "roll-back", 0, r.n(2) * r.n(100), r.between(0, 500)}}
 	if r.chance(0.5) { // a member, which may be a former primary, is away with commits that are given up
 		s.Faults = append(s.Faults, Fault{At: at - r.between(3000, 5500), What: "power-off", Node: r.n(2) * r.n(s.Nodes), For: r.between(7000, 25000)})
+	}
+	if r.chance(0.3) {
+		s.Faults = append(s.Faults, Fault{At: at + r.between(0, 3000), What: "lag-replay", Node: r.n(s.Nodes), For: r.between(2000, 9000)})
 	}
 	s.addInterruptions(at, r.n(2)*r.n(s.Nodes), 8)
 	for range r.n(5) {

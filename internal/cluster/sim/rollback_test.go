@@ -12,7 +12,7 @@ var (
 
 	undoStory = story{"rollback and its undo", Schedule{Seed: 1, Nodes: 3, K: 1, Faults: []Fault{
 		{3000, "roll-back", 0, 20, 100}, {18000, "roll-back", 0, 0, 100},
-	}}, 0, 2000, 9, 4, append(copyInstallSteps, change.FinishArchive)}
+	}}, 0, 2000, 11, 4, append(copyInstallSteps, change.SaveCarried, change.FinishArchive)}
 	standbyUndoStory = story{"rollback of a standby", undoStory.schedule, 1, 2000, 5, 3, copyInstallSteps}
 	requiredStory    = story{"rollback in mode required", Schedule{Seed: 1, Nodes: 3, Witness: true, K: 1, Mode: cluster.Required, Faults: undoStory.schedule.Faults},
 		1, 2000, 5, 3, copyInstallSteps}

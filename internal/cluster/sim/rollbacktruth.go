@@ -22,7 +22,11 @@ func (w *World) checkRollbackStep(old, now cluster.ClusterState) {
 		w.fail("a rollback begins with a confirmation from before another one ended")
 	case b.Phase == cluster.RollbackStarting:
 		w.checkCopiesExist(now)
+		w.checkCarriedStored(old, now)
 		w.giveUp(w.truth.wal[now.Primary.Incarnation])
+	}
+	if primary, _ := now.Node(now.Primary.Node); b.Phase == cluster.RollbackStopping && !primary.Fenced {
+		w.truth.carries[b.Since] = nil
 	}
 	if was.Phase == cluster.RollbackStopping {
 		w.truth.ended++

@@ -30,6 +30,7 @@ func NewWorld(s Schedule) *World {
 	w.truth.lost = map[cluster.Member]lostFlush{}
 	w.truth.spent = 1
 	w.truth.mustKeep = map[*cluster.Announcement]archived{}
+	w.truth.carries = map[uint64][]ack{}
 	w.truth.shown, w.truth.wal = map[cluster.Incarnation][]int{}, map[cluster.Incarnation][]rec{}
 	w.truth.rest = map[proposal][]cluster.Report{}
 	reg := cluster.ClusterState{Version: 1, Epoch: 1, Named: 1, Timeline: 1, LastTimeline: 1, K: s.K, WantK: s.K, Mode: s.Mode, ModeIsDefault: s.DefaultMode, CrossZone: s.Zones != "",

@@ -256,6 +256,7 @@ func (w *World) clientsAllowed(n *node) {
 			return
 		}
 	}
+	n.checkAdmitsWithCarried(r, len(p.wal))
 	if r.InS(r.Primary) {
 		w.fail("%s lets clients in while S names it", n.id)
 	}

@@ -41,7 +41,8 @@ type rollbackOutput struct {
 	api.Preview
 	Copies      []string
 	Warnings    []string
-	UndoCommand string `json:"undo_command"`
+	UndoCommand string   `json:"undo_command"`
+	NotCarried  []string `json:"not_carried"`
 }
 
 func exists(path string) bool {
@@ -131,7 +132,7 @@ func TestRollbackAndUndo(t *testing.T) {
 	afterDelete := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 	primary.MustRun("config", "set", "random_page_cost=1.5")
 
-	plan := c.rollBack(standby, target, "--dry-run")
+	plan := c.rollBack(standby, target, "--dry-run", "--old-values")
 	changes := fmt.Sprint(plan.Changes.RolesRemoved, plan.Changes.RolesRestored, plan.Changes.PasswordsReverted, plan.Changes.RightsReverted,
 		plan.Changes.SubscriptionsRemoved, plan.Changes.PhysicalSlots, plan.Changes.UnloggedTables, len(plan.Copies), plan.Warnings)
 	if want := "[joiner] [leaver] [app] [demoted locked] [feed] [barman_1] [postgres.public.cache] 3 []"; changes != want {
@@ -280,6 +281,7 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	c := newOrders(t, clustertest.Options{})
 	c.fillOrders()
+	c.Primary().Exec("postgres", "CREATE SEQUENCE public.ids")
 	inPhase := func(phase cluster.RollbackPhase) func(*clustertest.Node) bool {
 		return func(n *clustertest.Node) bool {
 			s, _ := n.Status()
@@ -298,6 +300,7 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 		for _, all := range []bool{true, false} {
 			t.Logf("cutting the power while %s, on all hosts: %t", cut.name, all)
 			target, primary := c.deleteOrders(), c.Primary()
+			lastID := primary.Exec("postgres", "SELECT max(nextval('public.ids')) FROM generate_series(1, 100)")
 			ended := make(chan clustertest.Result, 1)
 			go func() { ended <- primary.Run("cluster", "rollback", target, "--yes") }()
 			for len(ended) == 0 && !cut.reached(primary) {
@@ -325,6 +328,9 @@ func TestRollbackSurvivesPowerCuts(t *testing.T) {
 				c.rollBack(primary, target, "--yes")
 			}
 			c.wantOrders(100)
+			if c.Primary().Exec("postgres", "SELECT nextval('public.ids') > "+lastID) != "t" {
+				t.Fatalf("an ID up to %s was given out again", lastID)
+			}
 		}
 	}
 }

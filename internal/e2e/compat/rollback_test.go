@@ -40,6 +40,31 @@ func TestRollbackAcrossAnUpgrade(t *testing.T) {
 	wantReleaseToRestore(t, c, old, "101")
 }
 
+// A standby of 1.1 cannot store what a rollback carries forward.
+func TestRollbackBesideAnOlderStandby(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	old := buildReleased(t, released.V1_1)
+	c := clustertest.Start(t, clustertest.Options{Binary: old, InitFlags: []string{"--archive", t.TempDir(), "--profile", "patient"}})
+	c.Await("a backup", func(s api.Status) bool { return s.Archive.Backups == 1 })
+	primary := c.Primary()
+	primary.Exec("postgres", "CREATE TABLE public.orders AS SELECT generate_series(1, 100) id")
+	rollback := []string{"cluster", "rollback", "--yes", "--to-time", time.Now().Format(time.RFC3339Nano)}
+	primary.Exec("postgres", "DELETE FROM public.orders WHERE id > 10")
+	upgradeAgent(t, primary)
+	if c.AwaitHealthy().Primary != primary.Name {
+		primary.MustRun("switchover", primary.Name)
+		c.AwaitHealthy()
+	}
+	if r := runOnceStarted(c, primary, rollback); r.Code != 4 || !strings.Contains(r.Stderr, "too old to carry") {
+		t.Fatal(r)
+	}
+	primary.MustRun(append(rollback, "--old-values")...)
+	c.AwaitHealthy()
+	if got := c.Primary().Exec("postgres", "SELECT count(*) FROM public.orders"); got != "100" {
+		t.Errorf("there are %s orders", got)
+	}
+}
+
 // runOnceStarted repeats a command while a restarted agent waits for the Raft leader.
 func runOnceStarted(c *clustertest.Cluster, n *clustertest.Node, args []string) (r clustertest.Result) {
 	c.Eventually(n.Name+" to read the cluster state", func() error {

@@ -19,6 +19,7 @@ var _ = register(operation{
 
 const (
 	mistakeTable        = "accounts"
+	mistakeSequence     = "account_ids"
 	rowsBefore, rowsCut = 3000, 10
 )
 
@@ -28,8 +29,10 @@ func prepareRollback(a *act) func(*act) func() {
 	undoes, flag, dryRun := choose(a, false, true), choose(a, toTime, toName), choose(a, false, true)
 	a.leaveTablespacesBehind()
 	a.createTable(mistakeTable, rowsBefore, "")
+	a.sql("CREATE SEQUENCE IF NOT EXISTS " + mistakeSequence)
 	target := a.newRestorePoint(flag)
 	a.sql(fmt.Sprint("DELETE FROM ", mistakeTable, " WHERE id > ", rowsCut))
+	lastID := a.sql("SELECT max(nextval('" + mistakeSequence + "')) FROM generate_series(1, 100)")
 	afterMistake := a.newRestorePoint(toTime)
 	if dryRun {
 		a.holdfast("cluster", "rollback", target.flag, target.value, "--dry-run")
@@ -39,11 +42,22 @@ func prepareRollback(a *act) func(*act) func() {
 		a.ledger.rollBack(first.writes, target.period)
 		afterMistake.givenUp = first.end.givenUp
 		a.points.add(afterMistake)
+		lastID = a.takeIDsAfter(lastID)
 		if undoes {
 			a.undoRollback(first)
+			a.takeIDsAfter(lastID)
 		}
 		return nil
 	}
+}
+
+// takeIDsAfter checks that no ID is given out again, and returns the last one that it took.
+func (a *act) takeIDsAfter(last string) string {
+	ids := a.sql("SELECT CASE WHEN min(id) > " + last + " THEN max(id) ELSE 0 END FROM (SELECT nextval('" + mistakeSequence + "') id FROM generate_series(1, 100)) ids")
+	if ids == "0" {
+		failf(durability, "after a rollback, a sequence gives out an ID up to %s again", last)
+	}
+	return ids
 }
 
 // leaveTablespacesBehind avoids a target that the command refuses: one that has no checkpoint in a

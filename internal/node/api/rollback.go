@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -28,6 +29,7 @@ const (
 
 	RollbackRestoreMember RollbackOp = "restore-member"
 	RollbackConfirmMember RollbackOp = "confirm-member" // check the copy just before writes stop
+	RollbackCarryMember   RollbackOp = "carry-member"   // store the logins and sequences to carry forward
 	RollbackDiscardMember RollbackOp = "discard-member"
 )
 
@@ -45,6 +47,10 @@ type RollbackRequest struct {
 
 	Location archiveapi.Location `json:"location,omitzero"`
 	Attempt  string              `json:"attempt,omitempty"` // a member repeats a failed restore only for another one
+
+	// OldValues leaves passwords, logins and sequences as they were at the target.
+	OldValues bool            `json:"old_values,omitempty"`
+	Carried   json.RawMessage `json:"carried,omitempty"` // for RollbackCarryMember
 
 	// For RollbackStart, from the preview.
 	Copy  cluster.Incarnation `json:"copy,omitempty"`
@@ -64,7 +70,8 @@ type RollbackReply struct {
 	Preview  Preview             `json:"preview,omitzero"`
 	Since    uint64              `json:"since,omitempty"` // of the last rollback
 
-	Prepared []PreparedTransaction `json:"prepared,omitempty"`
+	Prepared   []PreparedTransaction `json:"prepared,omitempty"`
+	NotCarried []string              `json:"not_carried,omitempty"` // with Prepared, as far as this agent process knows
 }
 
 // PreparedTransaction was prepared for two-phase commit at a rollback's target, and holds its locks again.
@@ -85,6 +92,7 @@ type RollbackMember struct {
 	Kind        FailureKind          `json:"error_kind,omitempty"`
 	Progress    *archiveapi.Progress `json:"progress,omitempty"` // while it restores
 	Copy        *RestoredCopy        `json:"copy,omitempty"`
+	CanCarry    bool                 `json:"can_carry,omitempty"` // with a confirmed copy; 1.1 cannot
 }
 
 // Preview is the primary's copy as a user can inspect it.
@@ -111,6 +119,12 @@ type Changes struct {
 	PhysicalSlots        []string `json:"physical_slots_dropped,omitempty"` // the users' own
 	Subscriptions        []string `json:"subscriptions,omitempty"`          // of the copy
 	SubscriptionsRemoved []string `json:"subscriptions_removed,omitempty"`
+
+	// CarriesForward means that passwords, LOGIN, VALID UNTIL and sequences keep their present values.
+	CarriesForward      bool     `json:"carries_forward,omitempty"`
+	LoginsCarried       []string `json:"logins_carried,omitempty"`        // the roles for which that makes a difference
+	LoginsDisabled      []string `json:"logins_disabled,omitempty"`       // of RolesRestored
+	SequencesNotCarried []string `json:"sequences_not_carried,omitempty"` // each with the reason
 }
 
 // Rollback is the running or the last rollback in a Status.

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/node/carry"
 	"github.com/holdfast-db/holdfast/internal/node/instance/logical"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
@@ -41,8 +42,8 @@ const lockedSQL = `SELECT DISTINCT datname::text FROM pg_locks l JOIN pg_databas
 
 // preview runs a hot standby on the copy, and compares it with the running
 // server. A rollback does not depend on it, so its failure is part of the result.
-func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation) (api.Preview, error) {
-	p := api.Preview{Node: string(c.proc.Self)}
+func (c *memberCopy) preview(ctx context.Context, shown cluster.Incarnation, carries bool) (api.Preview, error) {
+	p := api.Preview{Node: string(c.proc.Self), Changes: api.Changes{CarriesForward: carries}}
 	ctx, cancel := context.WithTimeout(ctx, previewTimeout)
 	defer cancel()
 	if err := c.lock(ctx); err != nil {
@@ -178,8 +179,39 @@ func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *p
 	return then, nil
 }
 
-const rightsSQL = `SELECT rolname::text, (rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication, rolbypassrls, rolconnlimit,
-	extract(epoch FROM rolvaliduntil), ARRAY(SELECT (to_jsonb(m) - 'oid' - 'grantor')::text FROM pg_auth_members m WHERE member = r.oid ORDER BY 1))::text FROM pg_authid r`
+// rightsSQL returns the query for the attributes and memberships that go back.
+func rightsSQL(carries bool) string {
+	login := "rolcanlogin, extract(epoch FROM rolvaliduntil),"
+	if carries {
+		login = ""
+	}
+	return `SELECT rolname::text, (rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolreplication, rolbypassrls, rolconnlimit, ` + login + `
+		ARRAY(SELECT (to_jsonb(m) - 'oid' - 'grantor')::text FROM pg_auth_members m WHERE member = r.oid ORDER BY 1))::text FROM pg_authid r`
+}
+
+// previewCarried corrects out for what is carried forward.
+func previewCarried(ctx context.Context, now, then *pgx.Conn, out *api.Changes) error {
+	out.PasswordsReverted = nil
+	present, err := carry.Read(ctx, now)
+	if err != nil {
+		return err
+	}
+	restored, err := carry.ReadBounds(ctx, then)
+	if err != nil {
+		return err
+	}
+	plan := carry.NewPlan(present, restored)
+	out.SequencesNotCarried = plan.NotCarried
+	for _, change := range plan.Roles {
+		if change.Kind == carry.Dropped {
+			out.LoginsDisabled = append(out.LoginsDisabled, change.Name)
+			continue
+		}
+		out.LoginsCarried = append(out.LoginsCarried, change.Name)
+		out.RolesRemoved = slices.DeleteFunc(out.RolesRemoved, func(name string) bool { return name == change.Name })
+	}
+	return nil
+}
 
 // compare fills out as far as it can. then is nil if the copy has no server.
 func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Changes) error {
@@ -215,7 +247,7 @@ func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Chang
 	if out.RolesRemoved, out.RolesRestored, out.PasswordsReverted, err = difference(ctx, now, then, rolesSQL); err != nil {
 		return fmt.Errorf("compare the roles: %w", err)
 	}
-	if _, _, out.RightsReverted, err = difference(ctx, now, then, rightsSQL); err != nil {
+	if _, _, out.RightsReverted, err = difference(ctx, now, then, rightsSQL(out.CarriesForward)); err != nil {
 		return fmt.Errorf("compare the roles' rights: %w", err)
 	}
 	if out.DatabasesRemoved, out.DatabasesRestored, _, err = difference(ctx, now, then, "SELECT datname::text, '' FROM pg_database"); err != nil {
@@ -226,8 +258,14 @@ func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Chang
 		return fmt.Errorf("compare the subscriptions: %w", err)
 	}
 	subscriptions, err := valuesByName(ctx, then, subscriptionsSQL)
+	if err != nil {
+		return fmt.Errorf("list the subscriptions: %w", err)
+	}
 	out.Subscriptions = slices.Sorted(maps.Keys(subscriptions))
-	return err
+	if !out.CarriesForward {
+		return nil
+	}
+	return previewCarried(ctx, now, then, out)
 }
 
 // difference runs a query for names and values on both servers.

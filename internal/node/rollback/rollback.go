@@ -41,6 +41,8 @@ type Runner struct {
 	parts  Parts
 	copy   *memberCopy // nil on a witness
 
+	carried *carriedStore
+
 	begun chan struct{} // wakes Run
 
 	mu         sync.Mutex
@@ -60,7 +62,7 @@ type Parts struct {
 
 // New returns a Runner. Run starts it.
 func New(p *process.Process, obs *observe.Observations, state *store.Store, client *transport.Client, inst *instance.Instance, parts Parts) *Runner {
-	r := &Runner{proc: p, obs: obs, store: state, client: client, inst: inst, parts: parts, begun: make(chan struct{}, 1),
+	r := &Runner{proc: p, obs: obs, store: state, client: client, inst: inst, parts: parts, begun: make(chan struct{}, 1), carried: newCarriedStore(p.Config.State),
 		tracker: change.RollbackTracker{Silence: silenceLimit, Overdue: overdueLimit}}
 	if inst != nil {
 		r.copy = &memberCopy{proc: p, obs: obs, store: state, inst: inst, backups: parts.Backups}
@@ -99,6 +101,7 @@ func (rn *Runner) Run(ctx context.Context) {
 			rn.step(ctx)
 		} else if v.Known && rn.copy != nil {
 			rn.copy.tidy(ctx, v.ClusterState)
+			rn.carried.tidy(v.ClusterState.Rollback)
 		}
 	}
 }
@@ -131,7 +134,7 @@ func (rn *Runner) step(ctx context.Context) {
 		before, *r = *r, r.Clone()
 		rn.mu.Lock()
 		defer rn.mu.Unlock()
-		return process.RunSteps(ctx, rn.tracker.Advance(r, f), func(ctx context.Context, step change.Step) error { return rn.do(ctx, step, before.Rollback.Since) })
+		return process.RunSteps(ctx, rn.tracker.Advance(r, f), func(ctx context.Context, step change.Step) error { return rn.do(ctx, step, before.Rollback) })
 	})
 	if _, unknown := errors.AsType[change.UnknownStepError](err); unknown {
 		rn.proc.Cancel(err)
@@ -147,24 +150,30 @@ func (rn *Runner) step(ctx context.Context) {
 	}
 }
 
-// do executes one step of the rollback that began at since. The caller holds rn.mu.
-func (rn *Runner) do(ctx context.Context, step change.Step, since uint64) error {
+// do executes one step of b. The caller holds rn.mu.
+func (rn *Runner) do(ctx context.Context, step change.Step, b cluster.Rollback) error {
 	switch step {
 	case change.CancelTask:
 		rn.cancelTask()
 	case change.ResumeProxies:
 		rn.undrain()
+	case change.SaveCarried:
+		rn.startTask(ctx, func(ctx context.Context) { rn.saveCarried(ctx, b) })
 	case change.FinishArchive:
-		ctx, cancel := context.WithCancel(ctx)
-		rn.cancelTask = cancel
-		rn.proc.Work.Go(func() {
-			defer cancel()
-			rn.finishArchive(ctx, since)
-		})
+		rn.startTask(ctx, func(ctx context.Context) { rn.finishArchive(ctx, b.Since) })
 	default:
 		return change.UnknownStepError{Step: step}
 	}
 	return nil
+}
+
+func (rn *Runner) startTask(ctx context.Context, task func(context.Context)) {
+	ctx, cancel := context.WithCancel(ctx)
+	rn.cancelTask = cancel
+	rn.proc.Work.Go(func() {
+		defer cancel()
+		task(ctx)
+	})
 }
 
 func (rn *Runner) finishArchive(ctx context.Context, since uint64) {

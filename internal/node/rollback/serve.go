@@ -40,7 +40,7 @@ var errNoState = errors.New("this agent has not read the cluster state: if it ha
 func (rn *Runner) Serve(ctx context.Context, q api.RollbackRequest) (out api.RollbackReply) {
 	var err error
 	switch primary := rn.obs.Latest().ClusterState.Primary.Node; {
-	case slices.Contains([]api.RollbackOp{api.RollbackRestoreMember, api.RollbackConfirmMember, api.RollbackDiscardMember}, q.Op):
+	case slices.Contains([]api.RollbackOp{api.RollbackRestoreMember, api.RollbackConfirmMember, api.RollbackCarryMember, api.RollbackDiscardMember}, q.Op):
 		out.Members = []api.RollbackMember{rn.serveMember(ctx, q)}
 	case q.Op == api.RollbackDiscard: // also without a primary
 		out.Members, err = rn.discard(ctx)
@@ -73,11 +73,12 @@ func (rn *Runner) serveOnPrimary(ctx context.Context, q api.RollbackRequest, out
 		out.Members = rn.askMembers(ctx, q, pollTimeout)
 	case api.RollbackPreview:
 		if err = rn.checkCluster(ctx); err == nil {
-			out.Preview, err = rn.copy.preview(ctx, q.Copy)
+			out.Preview, err = rn.copy.preview(ctx, q.Copy, !q.OldValues)
 		}
 	case api.RollbackStart:
 		err = rn.start(ctx, q, out)
 	case api.RollbackPrepared:
+		out.NotCarried = rn.carried.leftOut(out.Since)
 		out.Prepared, err = rn.listPrepared(ctx)
 	case api.RollbackFinish:
 		_, err = rn.store.Update(ctx, func(r *cluster.ClusterState) error {
@@ -114,6 +115,9 @@ func (rn *Runner) serveMember(ctx context.Context, q api.RollbackRequest) (m api
 		m, err = rn.copy.restore(q)
 	case q.Op == api.RollbackConfirmMember:
 		m.Copy, err = rn.copy.confirm(ctx)
+		m.CanCarry = true
+	case q.Op == api.RollbackCarryMember:
+		err = rn.carried.save(q.Carried)
 	default:
 		err = rn.copy.abort(ctx)
 	}
@@ -238,8 +242,11 @@ func consentTo(q api.RollbackRequest, members []api.RollbackMember) (c change.Ro
 		return c, fmt.Errorf("%s no longer has the copy that was shown (%s): run the command again", members[0].Node,
 			cmp.Or(members[0].Error, "another command has removed or replaced it, or the disk was nearly full"))
 	}
-	c = change.RollbackConsent{After: q.Since, Target: q.Typed, To: shown.End, History: shown.History, Highest: q.Location.Highest}
+	c = change.RollbackConsent{After: q.Since, Target: q.Typed, To: shown.End, History: shown.History, Highest: q.Location.Highest, OldValues: q.OldValues}
 	for _, m := range members {
+		if m.Needed && m.Copy != nil && !m.CanCarry && !q.OldValues {
+			return c, fmt.Errorf("holdfast on %s is too old to carry passwords and sequences forward: upgrade it, or add --old-values", m.Node)
+		}
 		if m.Copy != nil && m.Copy.End.Same(shown.End) {
 			c.Copies = append(c.Copies, cluster.Member{Node: cluster.NodeID(m.Node), Incarnation: m.Copy.Incarnation})
 		}

@@ -17,6 +17,28 @@ func markSecond(login, comment string) string {
 	return "COMMENT ON ROLE " + ident(login) + " IS " + literal(comment)
 }
 
+// SecondLoginSQL returns the statements that give a role a second login, which cannot log in yet.
+// It gets the role's settings. actsAsOther says that those already name a role.
+func SecondLoginSQL(role, second string, actsAsOther bool) []string {
+	return append([]string{"CREATE ROLE " + ident(second) + " IN ROLE " + ident(role)}, secondSettings(role, second, actsAsOther)...)
+}
+
+// MarkSecondSQL returns the statement that records which login of a role is the newer.
+func MarkSecondSQL(second string, isNewer bool) string {
+	if isNewer {
+		return markSecond(second, newerLogin)
+	}
+	return markSecond(second, olderLogin)
+}
+
+func secondSettings(role, second string, actsAsOther bool) []string {
+	statements := []string{"DELETE FROM pg_db_role_setting WHERE setrole = " + roleOID(second), copySettings(role, second)}
+	if actsAsOther {
+		return statements
+	}
+	return append(statements, "ALTER ROLE "+ident(second)+" SET role = "+literal(role))
+}
+
 // secondName returns an unused name that fits, such as app_2.
 func (c Catalog) secondName(role string) string {
 	for n := 2; ; n++ {
@@ -66,10 +88,7 @@ func (s Server) Rotate(ctx context.Context, role, verifier string) (Result, erro
 	}
 	statements = append(statements, "ALTER ROLE "+ident(next)+" LOGIN "+strings.Join(attributes, "")+" PASSWORD "+literal(verifier), markSecond(second, mark))
 	if next == second {
-		statements = append(statements, "DELETE FROM pg_db_role_setting WHERE setrole = "+roleOID(second), copySettings(role, second))
-	}
-	if next == second && r.ActsAs == "" {
-		statements = append(statements, "ALTER ROLE "+ident(second)+" SET role = "+literal(role))
+		statements = append(statements, secondSettings(role, second, r.ActsAs != "")...)
 	}
 	if err := s.transact(ctx, maintenanceDatabase, statements...); err != nil {
 		return Result{}, fmt.Errorf("set the new password: %w", err)

@@ -5,7 +5,7 @@ var dataGuards = []guard{
 	{"failover", in("e2e/node", "PrimaryLosesPower")},
 	{"recovery", in("e2e/lifecycle", "NoRecoveryBesideALivePrimary OldRecoveryIsRolledBack")},
 	{"restore", append(in("e2e/history", "FixedHistory"), in("archive", "IncrementalBackups ChainEqualsABaseBackup")...)},
-	{"rollback", in("e2e/backup", "RollbackAndUndo")},
+	{"rollback", in("e2e/backup", "RollbackAndUndo RollbackCarriesLoginsAndSequences")},
 	{"catch-up from the archive", in("e2e/backup", "CatchUpFromArchive ForcedFailoverReplaysTheArchive")},
 	{"repair in place", append(in("node/instance/rebuild", "Repair"), in("archive", "IncrementalBackups/delta")...)},
 	{"import under load", in("e2e/importdb", "Import ApplicationSeesNoChange")},
@@ -60,7 +60,7 @@ var parts = map[string]part{
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
 		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks RollbackWaitsForDiskSpace")},
-		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions")},
+		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions RollbackWithLockedAndOldValues")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
 		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
@@ -87,7 +87,7 @@ var parts = map[string]part{
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
 			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade BackupsOfTwoReleases RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade BackupsOfTwoReleases RollbackAcrossAnUpgrade RollbackBesideAnOlderStandby ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 	}},
 

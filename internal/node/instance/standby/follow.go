@@ -71,7 +71,10 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 	}
 	next := fo.peers.StreamConninfo(at, pgname.Member(fo.Cluster, x.Name), fo.peers.CredentialPath)
 	if fo.isStartingToward(ctx, next) && !fo.upstreamRootsChanged(ctx, x.Upstream.Node) {
-		return nil
+		if fo.access.CurrentMode() == accessFor(x) {
+			return nil
+		}
+		return fo.setAccess(p, x)
 	}
 	took := worker.NewStopwatch()
 	defer func() { fo.Log.Info("upstream change timings", took.Args()...) }()
@@ -123,10 +126,10 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 		fo.lifecycle.PauseAfterFailures(ctx)
 		fo.awaitUpstream(ctx, at, cred, pgname.Slot(x.Name))
 		took.Lap("upstream")
-		return fo.start(ctx, p)
+		return fo.start(ctx, p, x)
 	}
 	before := fo.postmaster.Receivers() // excludes receivers that the reload starts
-	if was == next && s.Managed && fo.access.CurrentMode() == pgconf.AccessReadOnly && fo.activeConninfo(ctx) == next {
+	if was == next && s.Managed && fo.access.CurrentMode() == accessFor(x) && fo.activeConninfo(ctx) == next {
 		return nil // the server already retries ten times a second
 	}
 	if was == next { // a retry because streaming did not start: postgresql.conf may have been replaced
@@ -137,7 +140,7 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 	if !s.Managed {
 		fo.postmaster.Reload()
 	}
-	err = fo.admitReaders(p) // one reload applies both the upstream and the access rules
+	err = fo.setAccess(p, x) // one reload applies both the upstream and the access rules
 	if was != next {
 		for _, r := range before {
 			_ = proc.Signal(r, syscall.SIGTERM) // in case the reload is rejected
@@ -148,22 +151,32 @@ func (fo *Follower) Follow(ctx context.Context, p fenceToken, x cluster.Follow) 
 
 // start launches a standby that admits readers as soon as it accepts connections. A rejection would
 // keep libpq from trying its next host, which may be the primary.
-func (fo *Follower) start(ctx context.Context, p fenceToken) error {
+func (fo *Follower) start(ctx context.Context, p fenceToken, x cluster.Follow) error {
 	err := fo.lifecycle.StartStandby(ctx, func(rep wal.Report) error {
 		if err := fo.walFiles.CheckNotDiverged(rep); err != nil {
 			return err
+		}
+		if x.RejectsClients {
+			return nil
 		}
 		return p.do(fo.access.WriteReadOnly)
 	})
 	if err != nil {
 		return err
 	}
-	return fo.admitReaders(p) // the rules may have changed just before the launch
+	return fo.setAccess(p, x) // the rules may have changed just before the launch
 }
 
-// admitReaders opens read-only client access and reloads the server.
-func (fo *Follower) admitReaders(p fenceToken) error {
-	return p.do(func() error { return fo.access.Open(pgconf.AccessReadOnly, fo.access.Ticket()) })
+func accessFor(x cluster.Follow) pgconf.AccessMode {
+	if x.RejectsClients {
+		return pgconf.AccessClosed
+	}
+	return pgconf.AccessReadOnly
+}
+
+// setAccess opens read-only client access, unless x forbids it, and reloads the server.
+func (fo *Follower) setAccess(p fenceToken, x cluster.Follow) error {
+	return p.do(func() error { return fo.access.Open(accessFor(x), fo.access.Ticket()) })
 }
 
 // activeConninfo returns the server's primary_conninfo, or "" if it does not answer.
