@@ -94,7 +94,7 @@ func post(ctx context.Context, url, body string) error {
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close()
+	defer func() { _ = response.Body.Close() }()
 	if response.StatusCode != http.StatusCreated {
 		return errors.New(response.Status)
 	}

@@ -2,6 +2,7 @@ package dbfile
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -131,15 +132,17 @@ func (d *DB) lacksCheckpoint(state checkpointState) bool {
 	pageSize := int64(be32(start[8:]))
 	frame, page, later := make([]byte, frameHeaderSize+pageSize), make([]byte, pageSize), map[uint32]bool{}
 	var differs bool
+	pages := header.word(indexPages) // the least size since the frame
 	for n, compared := end.Frames, 0; n > max(end.Frames-mostScanned, 0) && compared < mostCompared; n-- {
 		offset := walHeaderSize + (n-1)*int64(len(frame))
 		if _, err := d.wal.ReadAt(frame[:frameHeaderSize], offset); err != nil {
 			return false
 		}
 		number := be32(frame)
+		pages = min(pages, cmp.Or(be32(frame[4:]), pages))
 		isLast := !later[number]
 		later[number] = true
-		if !isLast || n > int64(state.backfill) || number > header.word(indexPages) {
+		if !isLast || n > int64(state.backfill) || number > pages {
 			continue
 		}
 		if _, err := d.wal.ReadAt(frame, offset); err != nil {

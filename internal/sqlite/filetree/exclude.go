@@ -91,7 +91,7 @@ func ParseExclusion(pattern, dir string) (Exclusions, error) {
 		}
 	}
 	if len(readings) == 0 {
-		return nil, errors.New("it leads outside the directory, where nothing is replicated: remove it, or write the path without ..")
+		return nil, errors.New("it leads outside the directory, where nothing is replicated: remove it, or write a path without .. in it")
 	}
 	if slices.ContainsFunc(readings, namesDatabases) {
 		return nil, errors.New("a database with such a name is always replicated: move the database out of the directory. " +

@@ -43,12 +43,13 @@ func (m *Mirror) Prefetch(late []Late, names []string) (slow []string) {
 		}
 	}
 	for _, l := range late {
-		if isNew(&l.Version) && l.Parts[0].Size == maxPart && !wanted[l.Parts[0].Object] {
+		if isNew(&l.Version) && l.Parts[0].Size == maxPart {
 			want(l.Parts)
 		}
 	}
+	mayBeRenamed := slices.ContainsFunc(late, func(l Late) bool { return !l.Lacking && l.Size > maxPart && len(l.Parts) == 0 })
 	for object, d := range m.downloads {
-		if !wanted[object] && len(late) == 0 { // a file that was renamed is late again in a moment
+		if !wanted[object] && !mayBeRenamed {
 			d.stop()
 			_ = os.Remove(filepath.Join(m.Root, d.name)) // otherwise Close does
 			delete(m.downloads, object)

@@ -143,6 +143,9 @@ func (w *localWriter) watchBypasses(app *guard.Application, exited <-chan struct
 		Databases: w.Connections,
 	}
 	err := detector.Run(ctx, func(f *bypass.Finding) bool {
+		if w.InPlace() != nil { // a deleted WAL explains it, and only the standby has the last commits
+			return true
+		}
 		if f.Unsure {
 			return awaitProof(f)
 		}
