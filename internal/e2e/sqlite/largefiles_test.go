@@ -117,6 +117,27 @@ func TestFailoverDoesNotWaitForALargeFile(t *testing.T) {
 	}
 }
 
+func TestHandoverWaitsForALargeFileWhileThePrimaryServes(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet(fourFiles[:2]...)
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	a.limitUplink(24)
+	a.putRandom("video", 40<<20)
+	want := a.contentsOf("video")
+	b.awaitStatus("On its way      video")
+	before := len(f.commits())
+	b.run(0, "", "promote", f.path(b), "--planned")
+	b.logged("files are on their way")
+	if b.contentsOf("video") != want || strings.Contains(b.output(), "standby_stalled") {
+		t.Error("the file is not whole, or the wait has raised an alarm")
+	}
+	if served := len(f.commits()) - before; served < 30 { // the upload takes over 10 s, and each commit 0.1 s
+		t.Errorf("the primary has made only %d commits during the upload", served)
+	}
+	f.holds(b, f.commits())
+}
+
 // BenchmarkLargeUpload reports the longest wait of a commit and the bucket's worst lag while a file takes a line of 100 Mbit/s.
 func BenchmarkLargeUpload(b *testing.B) {
 	for _, megabytes := range []int64{25, 2000} {

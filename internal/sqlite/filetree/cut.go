@@ -137,7 +137,7 @@ func (s *sink) read(it *item, c change) error {
 		if t.isClosedAfterAll(it.Name) {
 			t.changed(it.Name, closed)
 		}
-		open := t.writing[it.Name]
+		open := t.reviewOpen(it.Name, time.Now())
 		last, it.isOpen, it.wasUnclosed = s.latest(it.Name), open != nil, t.unclosed[it.Name]
 		isUnfinished, it.reach = open.isUnfinished(), s.reachOf(it.Name, c)
 	})

@@ -14,7 +14,7 @@ import (
 // Late is a file that commits have not waited for, or a deletion that waits for one. Its parts are those that the bucket has so far.
 type Late struct {
 	Version
-	Open    bool `json:"open,omitempty"`    // a program was still writing it, or the file that the deletion waits for
+	Open    bool `json:"open,omitempty"`    // a program was still writing it
 	Lacking bool `json:"lacking,omitempty"` // only an earlier primary has it
 }
 
@@ -96,7 +96,7 @@ func (s *sink) late(all bool) iter.Seq2[func() Late, *bool] {
 			items = slices.Concat(items, s.telling)
 		}
 		for _, it := range items {
-			isCatchingUp := it.isOpen && it.state != arrived && !t.writing[it.Name].isUnfinished() && !t.isRestless(it.Name)
+			isCatchingUp := it.isOpen && it.state != arrived && !t.writing[it.Name].isUnfinished() && !t.isRestless(it.Name) && !s.isFarBehind(it)
 			isMinor := it.reach == nowhere && (it.state == unread || it.first == 0) // a new lock file, or a part of the first upload
 			isOverdue := it.state == unread || it.isHeld || !now.Before(it.overdue)
 			isDeletion := it.Kind == Deleted && it.isHeld && s.target.counted(it.Name).isRegular()
@@ -126,8 +126,14 @@ func (s *sink) late(all bool) iter.Seq2[func() Late, *bool] {
 	}
 }
 
+// isFarBehind reports whether a file that stays open is no log, and has a copy so old that a failover should name it.
+func (s *sink) isFarBehind(it *item) bool {
+	const patience = 2 * time.Second
+	return !s.target.counted(it.Name).isLog() && time.Since(time.Unix(0, it.Changed)) > patience
+}
+
 func (it *item) asLate() Late {
-	l := Late{Version: *it.Version, Open: it.isOpen || it.state == failed || it.Kind == Deleted && it.isDelayed}
+	l := Late{Version: *it.Version, Open: it.isOpen || it.state == failed}
 	l.Parts = nil
 	return l
 }
@@ -184,11 +190,5 @@ func (t *Tracker) Unprotected() (onTheirWay, restless, lacking []string) {
 	}
 	slices.Sort(onTheirWay)
 	slices.Sort(restless)
-	for name, l := range t.lacking {
-		if l.exists() {
-			lacking = append(lacking, name)
-		}
-	}
-	slices.Sort(lacking)
-	return append(slices.Compact(onTheirWay), deletions...), slices.Compact(restless), lacking
+	return append(slices.Compact(onTheirWay), deletions...), slices.Compact(restless), slices.Sorted(maps.Keys(t.lacking))
 }

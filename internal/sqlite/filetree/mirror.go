@@ -48,10 +48,11 @@ type Mirror struct {
 
 	creating, crossing sync.Mutex // a directory, and a file in another volume
 
-	mu        sync.Mutex
-	downloads map[string]*download // by their first objects
-	missing   map[string]bool      // the bucket lacks their contents
-	own       map[string]bool      // the files that only this host has, and whether that was reported
+	mu          sync.Mutex
+	downloads   map[string]*download // by their first objects
+	downloading chan struct{}        // has an element for each download that runs
+	missing     map[string]bool      // the bucket lacks their contents
+	own         map[string]bool      // the files that only this host has, and whether that was reported
 }
 
 // Missing returns the files whose contents the bucket lacks.

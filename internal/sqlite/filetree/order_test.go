@@ -261,6 +261,19 @@ func TestFileThatStaysOpenIsCopied(t *testing.T) {
 	s.has(standby.Root, "MANIFEST", "first second")
 }
 
+func TestOpenFileIsCopiedWhileOthersChange(t *testing.T) {
+	s := newSite(t)
+	f, err := os.Create(s.path("MANIFEST"))
+	s.check(err)
+	defer func() { _ = f.Close() }()
+	_, err = f.WriteString("1")
+	s.check(err)
+	s.until("the open file is stored", func() bool {
+		s.write(s.Root, "table", rand.Text())
+		return s.saveNow().Has("MANIFEST")
+	})
+}
+
 func TestLargeFileIsSentWhileItIsWritten(t *testing.T) {
 	s := newSite(t)
 	standby, st := s.mirror(t.TempDir()), s.stream()
@@ -330,7 +343,7 @@ func TestLackingFilesComeBack(t *testing.T) {
 	s.has(dir, "changed", "by the new primary")
 }
 
-func TestDeletionFollowsTheFileThatItWaitedFor(t *testing.T) {
+func TestWaitingDeletionEndsWithItsPrimary(t *testing.T) {
 	for _, comesBack := range []bool{true, false} {
 		t.Run(fmt.Sprint("it comes back: ", comesBack), func(t *testing.T) {
 			s := newSite(t)
@@ -361,8 +374,8 @@ func TestDeletionFollowsTheFileThatItWaitedFor(t *testing.T) {
 				s.save()
 				return len(s.late()) == 0
 			})
-			if fileops.MayExist(s.path("docs/private")) == comesBack {
-				t.Error("the deletion has not followed, or has gone ahead")
+			if !fileops.MayExist(s.path("docs/private")) {
+				t.Error("a file is gone that the application has had since the failover")
 			}
 		})
 	}

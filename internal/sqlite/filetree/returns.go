@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"slices"
 	"time"
@@ -95,15 +94,13 @@ func (o Objects) putFile(ctx context.Context, root *os.Root, l Late) (*Version, 
 	return &v, err
 }
 
-// findLacking keeps the late files of an earlier run that this host does not have, nor a later state of. The caller holds t.mu.
+// findLacking keeps the late files of an earlier run that this host does not have, nor a later state of.
+// A deletion that waited never follows, because the application may have come to rely on the file again. The caller holds t.mu.
 func (t *Tracker) findLacking(all []Late) {
 	for _, l := range t.journal.Lacks(all) {
 		local, _, err := look(t.root, l.Name)
 		isOlder := err == nil && (!local.exists() || local.isRegular() && local.ModTime < l.ModTime)
-		if l.Kind == Deleted {
-			isOlder = err == nil && local.isRegular() && local.ModTime < l.Changed
-		}
-		if isOlder && !l.Open && !t.Force && time.Since(time.Unix(0, l.Read)) < lackingLife {
+		if isOlder && l.exists() && !l.Open && !t.Force && time.Since(time.Unix(0, l.Read)) < lackingLife {
 			l.Lacking, l.Parts = true, nil
 			t.lacking[l.Name] = l
 		}
@@ -113,9 +110,6 @@ func (t *Tracker) findLacking(all []Late) {
 // awaitReturns looks for the lacking files, less often as they age, until none is left.
 func (t *Tracker) awaitReturns(ctx context.Context) {
 	for began := time.Now(); time.Since(began) < lackingLife; {
-		if err := t.finishDeletions(ctx); err != nil && ctx.Err() == nil {
-			t.Log.Warn("cannot carry out the deletions of the former primary yet", "error", err)
-		}
 		var lacks bool
 		t.update(func() { lacks = len(t.lacking) > 0 })
 		if !lacks || !wait.Sleep(ctx, min(max(time.Since(began)/20, time.Second), time.Minute)) {
@@ -128,43 +122,6 @@ func (t *Tracker) awaitReturns(ctx context.Context) {
 			}
 		}
 	}
-}
-
-// pathChanged ends the wait for a lacking file. Unless a new one has come back, the deletions that waited for it never follow.
-// The caller holds t.mu.
-func (t *Tracker) pathChanged(name string) {
-	l, isLacking := t.lacking[name]
-	if !isLacking || !t.isReady {
-		return
-	}
-	delete(t.lacking, name)
-	if local, _, err := look(t.root, name); l.exists() && !t.journal.Has(name) && (err != nil || !l.looksLike(local)) {
-		maps.DeleteFunc(t.lacking, func(_ string, other Late) bool { return !other.exists() })
-	}
-}
-
-// finishDeletions carries out those of a former primary, once no file is lacking any more.
-func (t *Tracker) finishDeletions(ctx context.Context) error {
-	m := &Mirror{Root: t.Root, Objects: t.Objects, Log: t.Log, Journal: Journal{}, IsMember: t.IsMember}
-	t.update(func() {
-		t.catchUp()
-		for name, l := range t.lacking {
-			if l.exists() {
-				clear(m.Journal)
-				return
-			}
-			m.Journal[name] = append(slices.Clone(t.journal[name]), &l.Version)
-		}
-	})
-	names := slices.Collect(maps.Keys(m.Journal))
-	if err := m.Apply(ctx, names); err != nil {
-		return err
-	}
-	for _, name := range names {
-		t.Log.Info("deleted a file that the former primary had deleted", "file", name)
-		t.update(func() { delete(t.lacking, name) })
-	}
-	return nil
 }
 
 // takeBack puts new files in place before those that replace others, which may refer to them.

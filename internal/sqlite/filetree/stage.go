@@ -8,12 +8,19 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/layout"
 	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 )
 
 // This file downloads large files beside the rows, from the time that their first parts are in the bucket.
+
+const (
+	parallelDownloads = 4
+	// downloadWait is how long rows wait for their files, so that the readers of a standby usually find both.
+	downloadWait = time.Second
+)
 
 // download is the beginning of a large file in layout.StagedDir.
 type download struct {
@@ -25,6 +32,7 @@ type download struct {
 	have      int // of those
 	isRunning bool
 	hasFailed bool
+	due       time.Time // until when rows wait for it
 }
 
 // Prefetch downloads in the background what is stored of late files, and the large ones among the current versions of names.
@@ -37,8 +45,20 @@ func (m *Mirror) Prefetch(late []Late, names []string) (slow []string) {
 	}
 	local := m.earlierParts(append(Names(late), names...))
 	isNew := func(v *Version) bool { return len(v.Parts) > 0 && local[v.Parts[0].Object].name == "" }
+	current, due := map[string]*download{}, time.Now().Add(downloadWait)
 	for _, name := range names {
-		if v := m.Journal.current(name); v.isRegular() && v.Size > largeFile && isNew(v) && !m.hasPlaced(v) && want(v.Parts).lacksMuch() {
+		if v := m.Journal.current(name); v.isRegular() && v.Size > smallFile && isNew(v) && !m.hasPlaced(v) {
+			current[name] = want(v.Parts)
+		}
+	}
+	for name, d := range current {
+		if d.due.IsZero() {
+			d.due = due
+		}
+		for d.isUnderWay() && time.Now().Before(d.due) {
+			time.Sleep(2 * time.Millisecond)
+		}
+		if d.isUnderWay() {
 			slow = append(slow, name)
 		}
 	}
@@ -67,7 +87,7 @@ func (m *Mirror) hasPlaced(v *Version) bool {
 func (m *Mirror) stage(parts []Part) *download {
 	if m.downloads == nil {
 		m.Close()
-		m.downloads = map[string]*download{}
+		m.downloads, m.downloading = map[string]*download{}, make(chan struct{}, parallelDownloads)
 	}
 	d := m.downloads[parts[0].Object]
 	if d == nil {
@@ -81,7 +101,15 @@ func (m *Mirror) stage(parts []Part) *download {
 	}
 	if !d.isRunning && !d.hasFailed && d.have < len(d.want) {
 		d.isRunning = true
-		d.stop = routine.Background(context.Background(), func(ctx context.Context) { d.run(ctx, m.Root, m.Objects) })
+		turns := m.downloading
+		d.stop = routine.Background(context.Background(), func(ctx context.Context) {
+			select {
+			case turns <- struct{}{}:
+				d.run(ctx, m.Root, m.Objects)
+				<-turns
+			case <-ctx.Done():
+			}
+		})
 	}
 	return d
 }
@@ -93,11 +121,11 @@ func sharedParts(a, b []Part) (n int) {
 	return n
 }
 
-// lacksMuch is false after a failure, which Apply then reports.
-func (d *download) lacksMuch() bool {
+// isUnderWay is false after a failure, which Apply then reports.
+func (d *download) isUnderWay() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return !d.hasFailed && len(d.want)-d.have > 1
+	return !d.hasFailed && d.have < len(d.want)
 }
 
 func (d *download) run(ctx context.Context, root string, from Objects) {

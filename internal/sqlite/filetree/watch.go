@@ -223,7 +223,9 @@ func (t *Tracker) handle(watch int32, mask uint32, base string) {
 // changed passes an event on to the sinks.
 func (t *Tracker) changed(name string, e event) {
 	t.events++
-	t.pathChanged(name)
+	if t.isReady {
+		delete(t.lacking, name)
+	}
 	t.feed.note(name, e)
 	t.uploads.note(name, e)
 }

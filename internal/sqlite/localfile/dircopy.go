@@ -158,6 +158,9 @@ func (c *DirectoryCopy) behind() (entries []dbfile.Entry) {
 	return entries
 }
 
+// OnTheirWay returns the large files that the primary has closed, and that have not arrived yet.
+func (c *DirectoryCopy) OnTheirWay() []string { return c.others.onTheirWay() }
+
 // Databases returns their number.
 func (c *DirectoryCopy) Databases() int { return len(c.entries) }
 

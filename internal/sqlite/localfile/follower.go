@@ -21,6 +21,8 @@ type fileFollower struct {
 	*filetree.Mirror
 	owner *Owner
 
+	downloading []string // paths whose current versions arrive in the background
+
 	lastRow  int64
 	late     []filetree.Late
 	stale    []string  // paths that may differ from the journal
@@ -81,7 +83,8 @@ func (f *fileFollower) follow(ctx context.Context) (err error) {
 		spared[name] = true
 	}
 	if !f.compared.IsZero() { // the first copy must be whole before the standby is ready
-		for _, name := range f.Prefetch(f.late, names) {
+		f.downloading = f.Prefetch(f.late, names)
+		for _, name := range f.downloading {
 			spared[name] = true
 		}
 	}
@@ -135,6 +138,13 @@ func (f *fileFollower) offer(held []filetree.Late) {
 
 // hasFiles reports whether the directory has the journal's state, apart from what a promotion catches up on.
 func (f *fileFollower) hasFiles() bool { return !f.compared.IsZero() && len(f.stale) == 0 }
+
+// onTheirWay returns the closed files that take long to arrive here.
+func (f *fileFollower) onTheirWay() []string {
+	const large = 1 << 20
+	late := slices.DeleteFunc(f.Journal.Lacks(f.late), func(l filetree.Late) bool { return l.Open || l.Lacking || l.Size <= large })
+	return append(filetree.Names(late), f.downloading...)
+}
 
 // readTail finds the changes in a log that the directory lacks.
 func (f *fileFollower) readTail(log *commitlog.Contents, end replica.Position) error {

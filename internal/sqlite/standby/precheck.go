@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
+	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -45,6 +46,9 @@ func (s *Standby) preparePromotion(ctx context.Context, request Request) (h repl
 	if err != nil {
 		return h, err
 	}
+	if err := s.awaitFiles(ctx, request); err != nil {
+		return h, err
+	}
 	var logged error
 	for began := time.Now(); ; {
 		h, err = s.tryPreparing(ctx, request)
@@ -59,6 +63,38 @@ func (s *Standby) preparePromotion(ctx context.Context, request Request) (h repl
 		}
 		if !wait.Sleep(ctx, replica.ClaimPoll) { // short readers get their turn
 			return h, ctx.Err()
+		}
+	}
+}
+
+// awaitFiles lets the large files arrive that a planned handover would otherwise wait for with the application stopped.
+// It does not wait for those that follow, nor for a primary that has fallen silent.
+func (s *Standby) awaitFiles(ctx context.Context, request Request) error {
+	directory, isDirectory := s.copy.(*localfile.DirectoryCopy)
+	if !request.Planned || !isDirectory {
+		return nil
+	}
+	var awaited []string
+	for {
+		began := time.Now()
+		if err := s.survey(ctx); err != nil || s.known.Current == nil {
+			return err
+		}
+		s.record(began, nil)
+		s.assess(ctx)
+		if _, beat, err := s.Replica.LastWriter(ctx, s.known.Current); err != nil || !beat.Alive() {
+			return err
+		}
+		late := directory.OnTheirWay()
+		if awaited == nil && len(late) > 0 {
+			awaited = late
+			s.Log.Info("promotion is waiting", "reason", "files are on their way", "files", len(late), "first", late[0])
+		}
+		if !slices.ContainsFunc(late, func(name string) bool { return slices.Contains(awaited, name) }) {
+			return nil
+		}
+		if !wait.Sleep(ctx, replica.ClaimPoll) {
+			return ctx.Err()
 		}
 	}
 }

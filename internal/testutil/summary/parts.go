@@ -125,7 +125,8 @@ var parts = map[string]part{
 		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
 			AnotherProgramRestoresABackup SignalsInterruptNoOpenOrRename
-			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket FailoverDoesNotWaitForALargeFile EncryptionCoversUploads`)},
+			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket FailoverDoesNotWaitForALargeFile
+			HandoverWaitsForALargeFileWhileThePrimaryServes EncryptionCoversUploads`)},
 		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
 			DatabasePastTheLimit RenamedTenantSurvivesItsPrimary TenantDeletedInAnOutageStaysDeleted LostTenantCostsTheOthersNothingInAnOutage`)},
 		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
