@@ -124,7 +124,7 @@ func TestNodeRefuses(t *testing.T) {
 		code  int
 		says  []string
 	}{
-		"unknown key":           {func(l *layout) { l.edit("mode:", "moode:") }, 1, []string{"node.yaml", "[12:1]", "moode"}},
+		"unknown key":           {func(l *layout) { l.edit("profile:", "proofile:") }, 1, []string{"node.yaml", "[11:1]", "proofile"}},
 		"a dangerous setting":   {func(l *layout) { l.edit("  # settings:", "  settings: {fsync: off}\n  # settings:") }, 1, []string{"node.yaml", "fsync", "power cut", "Remove the setting"}},
 		"replication in a rule": {func(l *layout) { l.edit("hostssl all all samenet", "hostssl replication all samenet") }, 1, []string{"node.yaml", "certificate"}},
 		"another node's certificate": {func(l *layout) { l.edit("identity: "+l.dir+"/etc/b", "identity: "+l.dir+"/etc/a") }, 1,

@@ -92,7 +92,7 @@ func TestGaps(t *testing.T) {
 func TestRankFindsWhatBecameSlower(t *testing.T) {
 	st := &Store{Dir: t.TempDir()}
 	for m := range 20 {
-		p := window(epoch.Add(time.Duration(m)*time.Minute), time.Minute, "steady", "regressed")
+		p := window(epoch.Add(time.Duration(m)*time.Minute), time.Minute, "SELECT steady", "SELECT regressed")
 		p.Statements[0].Ms = 900
 		if m >= 12 {
 			p.Statements[1].Ms = 400
@@ -103,7 +103,7 @@ func TestRankFindsWhatBecameSlower(t *testing.T) {
 	for _, since := range []time.Duration{12 * time.Minute, -time.Hour} {
 		r, err := Rank(t.Context(), ask, Span{epoch.Add(since), epoch.Add(20 * time.Minute)})
 		check(t, err)
-		if r.Statements[0].Text != "steady" || len(r.Slower) != 1 || r.Slower[0].Text != "regressed" || r.Slower[0].BeforeMs != 2 {
+		if r.Statements[0].Text != "SELECT steady" || len(r.Slower) != 1 || r.Slower[0].Text != "SELECT regressed" || r.Slower[0].BeforeMs != 2 {
 			t.Errorf("since %v: %+v, slower %+v", since, r.Statements, r.Slower)
 		}
 	}
