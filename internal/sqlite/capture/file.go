@@ -248,10 +248,10 @@ func (f *file) Frame(frame dbfile.Frame) error {
 	return nil
 }
 
-// Finish implements dbfile.Sink. A commit to a file that was overwritten would corrupt the standby's.
+// Finish implements dbfile.Sink. A commit to a file that was overwritten, or that has a second WAL, would corrupt the standby's.
 func (f *file) Finish(c dbfile.Change) (err error) {
 	db := f.files.Member(f.name)
-	if db != nil && db.IsOverwrittenNow() {
+	if db != nil && (db.IsOverwrittenNow() || db.HasSecondWAL()) {
 		return dbfile.ErrReplaced
 	}
 	if f.origin != dbfile.Start {

@@ -80,3 +80,21 @@ func TestOrdinaryWorkIsNoOverwrite(t *testing.T) {
 		}
 	}
 }
+
+func TestSecondWALIsNoticed(t *testing.T) {
+	for _, suffixes := range [][]string{{"-wal", "-shm"}, {"-shm"}} {
+		d, _ := withBackup(t)
+		_, err := d.WAL()
+		check(t, err)
+		for _, suffix := range suffixes {
+			check(t, os.Remove(d.path+suffix))
+		}
+		if d.HasSecondWAL() {
+			t.Errorf("without %q, commits are refused before another program has come", suffixes)
+		}
+		once(t, d.path)("INSERT INTO t VALUES ('other');")
+		if !d.HasSecondWAL() {
+			t.Errorf("another program's new %q is not noticed", suffixes)
+		}
+	}
+}

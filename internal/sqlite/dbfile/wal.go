@@ -98,6 +98,22 @@ func (d *DB) checkInPlace() (err error) {
 	return nil
 }
 
+// HasSecondWAL reports whether a program has opened the file after its WAL or that WAL's index was deleted.
+// Such a program checkpoints into the same file, so a later commit may rest on pages that no standby has.
+func (d *DB) HasSecondWAL() bool {
+	d.indexMu.Lock()
+	defer d.indexMu.Unlock()
+	if d.log == nil {
+		return false
+	}
+	isOther := func(ours os.FileInfo, path string) bool {
+		now, err := os.Stat(path)
+		return err == nil && !os.SameFile(ours, now)
+	}
+	index, err := d.index.Stat()
+	return err == nil && (isOther(d.log, d.path+"-wal") || isOther(index, d.path+"-shm")) && isAt(d.file, d.path)
+}
+
 func isAt(file os.FileInfo, path string) bool {
 	now, err := os.Stat(path)
 	return err == nil && os.SameFile(file, now)
