@@ -46,6 +46,11 @@ var (
 		Meaning: "Every later commit was given up, in all databases. The archive keeps those commits for as long as its retention lasts.",
 		Action:  "Tell the users of these databases, and empty the applications' caches. `holdfast status` says how to read what was given up.",
 		Global:  true, AboutData: true})
+	Undone = Derived.define("undone", Warning, Definition{
+		Cause:   "Somebody has [undone a transaction or restored one database](cluster/undo.md).",
+		Meaning: "Rows of that database are as they were earlier. The other databases have not changed.",
+		Action:  "Tell the users of that database, and empty the application's caches.",
+		Global:  true, AboutData: true})
 	DamageGone = Derived.define("damage-gone", Warning, Definition{
 		Cause:     "A member had a damaged page for under 30 seconds, which may be too short for `pages-damaged` to be reported. Check its disk.",
 		Meaning:   "The damage that was found is gone, but its cause may remain.",

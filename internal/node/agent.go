@@ -29,6 +29,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/node/undojob"
 	"github.com/holdfast-db/holdfast/internal/node/upgrade"
 )
 
@@ -46,6 +47,7 @@ type agent struct {
 	inst       *instance.Instance // nil on a witness
 	archive    *archiveLink
 	pages      *pageLink
+	undo       *undojob.Service
 	history    *historyLink
 	images     *images.Watcher // nil on a witness
 	host       *hostServices

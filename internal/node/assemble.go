@@ -95,6 +95,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 // refers to a part that is created later.
 func (a *agent) assembleOperations(progress *recovery.Progress) {
 	p, backups, hub := a.Process, a.archive.backups, a.proxies.hub
+	a.undo = a.newUndoService()
 	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
 	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
@@ -102,6 +103,7 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
 		Restored:       func() *api.RestoredCopy { return a.rollback.Restored() },
 		SwitchesOver:   func() bool { return a.admin.WillSwitchOverForDamage() },
+		Undone:         a.undo.Last,
 		PostgresUpdate: a.host.updates.Waiting,
 	})
 	a.reload.notify = a.status.Notifications

@@ -38,6 +38,7 @@ func (a *agent) peerRoutes() http.Handler {
 	server.FromPeer(mux, api.PathRollback, func(ctx context.Context, _ cluster.Identity, q api.RollbackRequest) (api.RollbackReply, error) {
 		return a.rollback.Serve(ctx, q), nil
 	})
+	mux.HandleFunc("POST "+api.PathTunnel, a.undo.ServePeer)
 	mux.HandleFunc("GET "+transport.PathLinkSet, a.upgrade.ServeLinkSet)
 	server.FromPeer(mux, api.PathNotifyTest, server.Infallible(a.status.Notifications.ServePeerTest))
 	mux.HandleFunc("POST "+transport.PathRepair, a.serveRepair)
@@ -93,6 +94,7 @@ func (a *agent) adminRoutes() http.Handler {
 	mux.HandleFunc("POST "+pgimport.Path, server.FromAdmin(a.imports.Serve))
 	mux.HandleFunc("POST "+api.PathUpgrade, server.FromAdmin(a.upgrade.Serve))
 	mux.HandleFunc("POST "+api.PathRollback, server.FromAdmin(a.rollback.Serve))
+	mux.HandleFunc("POST "+api.PathTunnel, a.undo.ServeAdmin)
 	mux.HandleFunc("POST "+api.PathProxies, server.FromAdmin(a.proxies.serveAdmin))
 	mux.HandleFunc("POST "+api.PathRotate, server.FromAdmin(a.rotator.serve))
 	mux.HandleFunc("POST "+api.PathDisconnect, server.FromAdmin(a.admin.Disconnect))

@@ -16,6 +16,7 @@ import (
 type emptyDirs struct {
 	roots map[uint32]*os.Root
 	own   func(*os.File) error
+	omit  func(pagelist.Entry) bool // may be nil
 
 	mu     sync.Mutex
 	opened map[pagelist.Path]*os.Root // saves a walk from the root for each file
@@ -61,6 +62,10 @@ func (d *emptyDirs) create(e pagelist.Entry) (file, error) {
 		return nil, err
 	}
 	if err := d.own(f.file); err != nil {
+		return nil, errors.Join(err, f.file.Close())
+	}
+	if d.omit != nil && d.omit(e) {
+		err := f.file.Truncate(e.Size)
 		return nil, errors.Join(err, f.file.Close())
 	}
 	repair.Reserve(f.file, e.Size)

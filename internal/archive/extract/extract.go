@@ -30,11 +30,14 @@ type Options struct {
 	Roots    map[uint32]*os.Root // by tablespace OID; 0 is the data directory
 	Jobs     int                 // objects that are read in parallel
 	Progress archive.ProgressFunc
+
+	// Omit chooses files that IntoEmpty creates as holes, which read as zeros. It may be nil.
+	Omit func(pagelist.Entry) bool
 }
 
 // IntoEmpty extracts the backup into empty directories. own gets each new file while it is open.
 func IntoEmpty(ctx context.Context, o Options, own func(*os.File) error) error {
-	dirs := &emptyDirs{roots: o.Roots, own: own}
+	dirs := &emptyDirs{roots: o.Roots, own: own, omit: o.Omit}
 	defer dirs.close()
 	x := &extraction{Options: o, target: dirs, total: o.Backup.Size}
 	if err := x.run(ctx); err != nil {

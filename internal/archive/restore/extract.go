@@ -19,7 +19,7 @@ func (j *job) claim(ctx context.Context) error {
 		return err
 	}
 	j.data = j.dirs[0].Root
-	if err := j.claimTablespaces(ctx); err != nil || len(j.dirs) > 1 { // tablespaces may be on other disks
+	if err := j.claimTablespaces(ctx); err != nil || len(j.dirs) > 1 || j.omit != nil { // tablespaces may be on other disks
 		return err
 	}
 	return j.checkSpace(j.backup.Size + 3*int64(j.backup.SegmentSize))
@@ -46,7 +46,7 @@ func (j *job) extraction() extract.Options {
 	for oid, d := range j.dirs {
 		roots[oid] = d.Root
 	}
-	return extract.Options{Archive: j.archive, Backup: j.backup, Roots: roots, Jobs: j.jobs(), Progress: j.Progress}
+	return extract.Options{Archive: j.archive, Backup: j.backup, Roots: roots, Jobs: j.jobs(), Progress: j.Progress, Omit: j.omit}
 }
 
 // completeDirs adds what no backup holds, and gives everything to PostgreSQL's user.

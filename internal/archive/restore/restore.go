@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
+	"github.com/holdfast-db/holdfast/internal/archive/pagelist"
 	"github.com/holdfast-db/holdfast/internal/archive/repair"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
@@ -46,7 +47,8 @@ type Options struct {
 	Progress archive.ProgressFunc
 	Wait     time.Duration // for a bucket that is down; see ProgressFunc.WaitOutOutages
 
-	staysInRecovery bool // see Standby
+	staysInRecovery bool                      // see Standby
+	omit            func(pagelist.Entry) bool // see Scratch
 }
 
 func (o Options) jobs() int { return cmp.Or(max(o.Jobs, 0), min(max(runtime.GOMAXPROCS(0), 2), 8)) }

@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/postgres/changes"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/text/shellword"
 	"github.com/holdfast-db/holdfast/internal/text/termtext"
 )
 
@@ -29,10 +30,11 @@ func newChangesCmd(env command.Env) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "changes",
-		Short: "Find the transaction to roll back",
+		Short: "Find the transaction to undo",
 		Long: `List the transactions of a period that dropped, truncated, deleted or updated the most, by table.
-Each comes with the command that rolls the cluster back to just before it. The command reads the
-archived WAL, and changes nothing. Run it on a member, whose Postgres names the tables.`,
+Each comes with two commands: one undoes only that transaction, and the other rolls the whole
+cluster back to before it. This command reads the archived WAL, and changes nothing. Run it on a
+member, whose Postgres names the tables.`,
 		Example: "  holdfast changes --since 2h\n  holdfast changes --since \"yesterday 14:00\" --until \"yesterday 15:00\" --table orders",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if q.From, q.To, err = period.Resolve(time.Now()); err != nil {
@@ -172,22 +174,45 @@ func writeTransactions(b *strings.Builder, title string, list []changes.Transact
 			fmt.Fprintf(b, "    and %d more, which --json lists\n", more)
 		}
 		if c := t.Changes[0]; c.Action == "" && c.ByOthers > c.Deleted+c.Updated {
-			fmt.Fprintf(b, "    Other transactions did that to %d more rows there. This undoes only the later ones.\n", c.ByOthers)
+			fmt.Fprintf(b, "    Other transactions did that to %d more rows there.\n", c.ByOthers)
 		}
 		if t.Partial {
 			b.WriteString("    It may have begun before this period, and changed more. Try an earlier --since.\n")
 		}
-		fmt.Fprintf(b, "    holdfast cluster rollback --before-xid %d\n", t.XID)
+		fmt.Fprintf(b, "    %s\n    %s\n", undoText(t), rollbackText(t))
 	}
 }
 
-func changeText(c changes.Change) string {
-	rows := func(n int64) string {
-		if n == 1 {
-			return "1 row"
-		}
-		return fmt.Sprint(n, " rows")
+// undoText is the command that takes back only t.
+func undoText(t changes.Transaction) string {
+	switch c := t.Changes[0]; {
+	case c.Table == "":
+		return shellword.Join("holdfast", "database", "restore", c.Database, "--before-xid", fmt.Sprint(t.XID))
+	case t.Series == 0:
+		return fmt.Sprint("holdfast undo ", t.XID)
+	case c.Deleted > 0:
+		return fmt.Sprintf("holdfast undo %d..%d %s", t.XID, t.LastXID, shellword.Join("--database", c.Database, "--deletes-from", c.Table))
+	default:
+		return fmt.Sprintf("holdfast undo %d..%d %s", t.XID, t.LastXID, shellword.Join("--database", c.Database, "--updates-of", c.Table))
 	}
+}
+
+// rollbackText stops before t's locks, which would keep its tables from the rollback's preview.
+func rollbackText(t changes.Transaction) string {
+	if t.Began != 0 && t.Changes[0].Table != "" {
+		return "holdfast cluster rollback --to-lsn " + t.Began.String()
+	}
+	return fmt.Sprint("holdfast cluster rollback --before-xid ", t.XID)
+}
+
+func rows(n int64) string {
+	if n == 1 {
+		return "1 row"
+	}
+	return fmt.Sprint(n, " rows")
+}
+
+func changeText(c changes.Change) string {
 	table := c.Table + " in " + c.Database
 	switch {
 	case c.Table == "":

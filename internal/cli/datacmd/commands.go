@@ -9,5 +9,5 @@ import (
 
 // Commands returns the group's top-level commands.
 func Commands(env command.Env) []*cobra.Command {
-	return []*cobra.Command{newBackupCmd(env), newRestoreCmd(env), newBranchCmd(env), newChangesCmd(env), newImportCmd(env), newUpgradeCmd(env), newWALRestoreCmd(env)}
+	return []*cobra.Command{newBackupCmd(env), newRestoreCmd(env), newBranchCmd(env), newChangesCmd(env), newUndoCmd(env), newImportCmd(env), newUpgradeCmd(env), newWALRestoreCmd(env)}
 }

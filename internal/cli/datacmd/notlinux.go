@@ -10,5 +10,6 @@ import (
 
 func newBackupCreateCmd(command.Env) *cobra.Command { return command.LinuxOnly("create") }
 func newImportCmd(command.Env) *cobra.Command       { return command.LinuxOnly("import") }
+func newUndoCmd(command.Env) *cobra.Command         { return command.LinuxOnly("undo") }
 func newUpgradeCmd(command.Env) *cobra.Command      { return command.LinuxOnly("upgrade") }
 func newWALRestoreCmd(command.Env) *cobra.Command   { return command.HiddenLinuxOnly("wal-restore") }

@@ -93,10 +93,10 @@ func keptPassword(a admin.Access) string {
 func newDatabaseCmd(env command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "database",
-		Short:   "Create, list or drop applications' databases",
+		Short:   "Create, list, restore or drop applications' databases",
 		Example: "  holdfast database create shop\n  holdfast database list",
 	}
-	cmd.AddCommand(newDatabaseCreateCmd(env), newDatabaseListCmd(env), newDatabaseDropCmd(env))
+	cmd.AddCommand(newDatabaseCreateCmd(env), newDatabaseListCmd(env), newDatabaseRestoreCmd(env), newDatabaseDropCmd(env))
 	return cmd
 }
 

@@ -12,7 +12,7 @@ import (
 func Commands(env command.Env) []*cobra.Command {
 	return []*cobra.Command{
 		newClusterCmd(env), newNodeCmd(env), newConfigCmd(env), newCertCmd(env), newNotifyCmd(env), newProxyCmd(env), newDSNCmd(env),
-		newNodeGuardCmd(env), newNodeBackupCmd(env),
+		newNodeGuardCmd(env), newNodeBackupCmd(env), newNodeUndoCmd(env),
 	}
 }
 

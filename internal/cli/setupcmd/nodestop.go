@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/membership"
 	"github.com/holdfast-db/holdfast/internal/node/pgversion"
 	"github.com/holdfast-db/holdfast/internal/node/process"
+	"github.com/holdfast-db/holdfast/internal/node/undojob"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 )
 
@@ -58,6 +59,18 @@ func newNodeBackupCmd(env command.Env) *cobra.Command {
 		Hidden: true,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return backup.Work(cmd.Context(), env.Stdin, env.Stdout)
+		},
+	}
+}
+
+// newNodeUndoCmd is the process in which an agent undoes a transaction or restores a database.
+func newNodeUndoCmd(env command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use:    undojob.WorkerCommand,
+		Short:  "Undo a transaction or restore a database for the agent",
+		Hidden: true,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return undojob.Work(cmd.Context(), env.Stdin, env.Stdout)
 		},
 	}
 }

@@ -27,6 +27,7 @@ func newNodeCmd(command.Env) *cobra.Command            { return command.LinuxOnl
 func newNotifyCmd(command.Env) *cobra.Command          { return command.LinuxOnly("notify") }
 func newProxyCmd(command.Env) *cobra.Command           { return command.LinuxOnly("proxy") }
 func newCertRotateStepCmd(command.Env) *cobra.Command  { return command.HiddenLinuxOnly("rotate-step") }
+func newNodeUndoCmd(command.Env) *cobra.Command        { return command.HiddenLinuxOnly("node-undo") }
 func newNodeBackupCmd(command.Env) *cobra.Command      { return command.HiddenLinuxOnly("node-backup") }
 func newNodeGuardCmd(command.Env) *cobra.Command       { return command.HiddenLinuxOnly("node-guard") }
 

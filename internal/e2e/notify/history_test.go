@@ -181,9 +181,16 @@ func TestChangesLeadToTheRollback(t *testing.T) {
 	found := c.Standbys()[0].MustRun("changes")
 	t.Log(found)
 	c.requireAll(found, "dropped public.orders in app", "updated 3 rows of public.orders in app", "No backup leads to an earlier time.")
-	command := regexp.MustCompile(`deleted 4990 rows of public.orders in app\s+holdfast (.*)`).FindStringSubmatch(found)
+	command := regexp.MustCompile(`deleted 4990 rows of public.orders in app\s+holdfast undo \d+\s+holdfast (.*)`).FindStringSubmatch(found)
 	if command == nil {
 		t.Fatal("the deletion is not listed with a command")
+	}
+	beforeDrop := regexp.MustCompile(`dropped public.orders in app.*\s+holdfast undo \d+\s+holdfast (.*)`).FindStringSubmatch(found)
+	if beforeDrop == nil {
+		t.Fatal("the drop is not listed with a command")
+	}
+	if preview := n.MustRun(append(strings.Fields(beforeDrop[1]), "--dry-run")...); strings.Contains(preview, "lock") {
+		t.Errorf("the preview cannot read the dropped table:\n%s", preview)
 	}
 	n.MustRun(append(strings.Fields(command[1]), "--yes")...)
 	c.Await("writes", func(s api.Status) bool { return s.Open })

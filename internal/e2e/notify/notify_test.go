@@ -280,3 +280,17 @@ func TestRollbackIsTold(t *testing.T) {
 		t.Errorf("it sent:\n%s", told)
 	}
 }
+
+func TestUndoIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	xid := c.Primary().Exec("app", "CREATE TABLE public.users AS SELECT 'secret@example.com' email", "DELETE FROM public.users RETURNING txid_current()")
+	c.Primary().MustRun("undo", xid, "--yes")
+	c.Eventually("the notification", func() error {
+		if told := texts(c.settled()); strings.Count(told, "has taken back transaction "+xid+" in app") != 1 || strings.Contains(told, "secret@") {
+			return fmt.Errorf("it sent:\n%s", told)
+		}
+		return nil
+	})
+}

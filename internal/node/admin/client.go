@@ -70,6 +70,12 @@ func (c Client) Command(ctx context.Context, cmd cluster.Command) (api.Reply, er
 	return r, nil
 }
 
+var errTooOld = &RefusedError{"the running agent is too old for this command: restart it with the current version of holdfast"}
+
+func (c Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
+}
+
 // Call sends in, unless it is nil, as JSON and decodes the response into out.
 func (c Client) Call(ctx context.Context, method, path string, in, out any) error {
 	var body io.Reader
@@ -80,10 +86,7 @@ func (c Client) Call(ctx context.Context, method, path string, in, out any) erro
 		}
 		body = bytes.NewReader(b)
 	}
-	cl := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		var d net.Dialer
-		return d.DialContext(ctx, "unix", c.Socket)
-	}}}
+	cl := http.Client{Transport: &http.Transport{DialContext: c.dial}}
 	defer cl.CloseIdleConnections()
 	timeout := cmp.Or(c.CommandTimeout, commandTimeout)
 	if method == http.MethodGet {
@@ -112,7 +115,7 @@ func (c Client) Call(ctx context.Context, method, path string, in, out any) erro
 	case resp.StatusCode == http.StatusUnprocessableEntity:
 		return &InvalidError{strings.TrimSpace(string(b))}
 	case resp.StatusCode == http.StatusNotFound:
-		return &RefusedError{"the running agent is too old for this command: restart it with the current version of holdfast"}
+		return errTooOld
 	case resp.StatusCode != http.StatusOK:
 		return errors.New(strings.TrimSpace(string(b)))
 	default:

@@ -56,6 +56,7 @@ type Local struct {
 	PostgresUpdate      string   `json:"postgres_update,omitempty"`       // a newer version of the server's package that its apt knows
 
 	Restored *RestoredCopy `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
+	Undone   *Undone       `json:"undone,omitempty"`        // the latest for which it held the copy
 
 	Collations []collation.Use `json:"collations,omitempty"` // those that indexes depend on, except C
 

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -10,17 +9,14 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
-	"github.com/holdfast-db/holdfast/internal/archive/restore"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
-	"github.com/holdfast-db/holdfast/internal/node/instance/restored"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -164,65 +160,13 @@ func (s *Service) hashSecret() []byte {
 	return secret
 }
 
-// scratchIn returns the place of a trial restore. The name is fixed so that the next agent finds it.
-func (s *Service) scratchIn(dir string) string {
-	return filepath.Join(dir, fmt.Sprintf("holdfast-verify-%.8s-%s", s.Owner, s.Self))
-}
-
-func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (*archive.Verification, error) {
-	scratch := s.scratchIn(dir)
-	if err := os.RemoveAll(scratch); err != nil {
-		return nil, fmt.Errorf("archive.verify_dir: %w", err)
-	}
-	if err := os.Mkdir(scratch, 0o755); err != nil {
-		return nil, fmt.Errorf("archive.verify_dir: %w", err)
-	}
-	defer func() { _ = os.RemoveAll(scratch) }()
-	if err := os.Chmod(scratch, 0o755); err != nil { // for the Postgres user, whatever the umask
-		return nil, err
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	if s.scratchIsShared(scratch) {
-		b, _ := catalog.Backup(id) // Verify reports an unknown ID
-		if err := s.checkScratchSpace(scratch, b.Size); err != nil {
-			return nil, err
-		}
-		go func() { // replay can grow the copy far beyond the backup's size
-			for wait.Sleep(ctx, 100*time.Millisecond) {
-				if err := s.checkScratchSpace(scratch, 0); err != nil {
-					cancel(err)
-				}
-			}
-		}()
-	}
-	r, err := s.runWorker(ctx, order{Archive: a, ScratchDir: scratch, Verify: id}, progress)
-	return r.Verification, cmp.Or(context.Cause(ctx), err)
-}
-
-// scratchIsShared reports whether filling dir would harm this member.
-func (s *Service) scratchIsShared(dir string) bool {
-	return s.InPod || sameFileSystem(dir, s.DataDir) || sameFileSystem(dir, s.walDir())
-}
-
-// checkScratchSpace fails if writing need more bytes to dir would leave Postgres short of space.
-func (s *Service) checkScratchSpace(dir string, need int64) error {
-	var fs syscall.Statfs_t
-	if err := syscall.Statfs(dir, &fs); err != nil {
-		return fmt.Errorf("archive.verify_dir: %w", err)
-	}
-	free, size := fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
-	if reserve := scratchReserve(size, s.InPod); free < reserve+uint64(need) {
-		return fmt.Errorf("%w: a trial restore would leave less than %d MB free; set archive.verify_dir to another disk", restore.ErrNoSpace, reserve>>20)
-	}
-	return nil
-}
-
-// scratchReserve returns the bytes that must stay free on a file system of this size.
-func scratchReserve(size uint64, inPod bool) uint64 {
-	reserve := min(max(1<<30, size/20), size/4)
-	if inPod {
-		return max(reserve, uint64(restored.PodReserve(int64(size))))
-	}
-	return reserve
+func (s *Service) verify(ctx context.Context, a archive.Options, catalog *archive.Catalog, dir, id string, progress archive.ProgressFunc) (v *archive.Verification, err error) {
+	scratch := s.scratchIn(dir, forVerify)
+	b, _ := catalog.Backup(id) // Verify reports an unknown ID
+	err = s.withScratch(ctx, scratch, b.Size, func(ctx context.Context) error {
+		r, err := s.runWorker(ctx, order{Archive: a, ScratchDir: scratch, Verify: id}, progress)
+		v = r.Verification
+		return err
+	})
+	return v, err
 }

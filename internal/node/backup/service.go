@@ -86,7 +86,7 @@ type Service struct {
 	abandoned atomic.Bool     // the archive was in use, and the present primary has none or another
 	silent    atomic.Pointer[silentArchive]
 
-	removeOldScratch func() // returns when an earlier agent's trial restore is gone
+	removeOldScratch func() // returns when an earlier agent's scratch copies are gone
 
 	mu        sync.Mutex
 	settings  *settings // replaced, never changed
@@ -117,8 +117,12 @@ func New(o Options, c config.Archive) *Service {
 	s := &Service{Options: o, wake: make(chan struct{}, 1), releases: make(chan chan int64), settings: newSettings(c), files: filesIn(o.StateDir), active: time.Now(),
 		coldSince: time.Now(), shared: ReadFindings(o.StateDir, clusterURL(c.URL, o.Cluster))}
 	s.inUse, s.shared.Starts = s.readInUse(), s.files.starts.Restore(s.Log).Starts
-	scratch := s.scratchIn(cmp.Or(c.VerifyDir, config.DefaultVerifyDir))
-	s.removeOldScratch = sync.OnceFunc(func() { _ = os.RemoveAll(scratch) }) // a verification tries again
+	scratch := cmp.Or(c.VerifyDir, config.DefaultVerifyDir)
+	s.removeOldScratch = sync.OnceFunc(func() {
+		for _, purpose := range []string{forVerify, forUndo} {
+			_ = os.RemoveAll(s.scratchIn(scratch, purpose)) // its next user tries again
+		}
+	})
 	return s
 }
 

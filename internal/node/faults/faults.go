@@ -204,6 +204,11 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 	if b := s.Rollback; b.EndedWithin(eventAge, now) {
 		o.Faults = append(o.Faults, rolledBack(b))
 	}
+	for _, l := range answers {
+		if l != nil && l.Undone != nil && now.Sub(l.Undone.At) < eventAge {
+			o.Faults = append(o.Faults, undone(*l.Undone))
+		}
+	}
 	for _, m := range s.Members {
 		if p := m.Pages; p != nil && !p.Damaged() && now.Sub(p.Latest.Found) < eventAge && p.Doubt.Until.Sub(p.Latest.Found) < briefDamage {
 			o.Faults = append(o.Faults, damageGone(m.Node, p.Latest))
@@ -215,6 +220,12 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 func rolledBack(b *api.Rollback) notify.Fault {
 	f := newFault(alarm.RolledBack, "", "", b.Outcome())
 	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.RolledBack, b.Since), true
+	return f
+}
+
+func undone(u api.Undone) notify.Fault {
+	f := newFault(alarm.Undone, "", "", fmt.Sprintf("at %s, %s", u.At.UTC().Format(clock), u.Text))
+	f.Key, f.Event = fmt.Sprintf("%s/%d", alarm.Undone, u.At.UnixMilli()), true
 	return f
 }
 

@@ -53,8 +53,9 @@ type Sources struct {
 	PendingEdits      func() (reload bool, restart []string)
 	PostgresUpdate    func() string            // see api.Local
 	Restored          func() *api.RestoredCopy // the copy that a rollback may elect
-	Flushing          func() bool              // a restartpoint for a major upgrade is running
-	RecoveryAbandoned func() string            // why the last recovery was rolled back
+	Undone            func() *api.Undone
+	Flushing          func() bool   // a restartpoint for a major upgrade is running
+	RecoveryAbandoned func() string // why the last recovery was rolled back
 }
 
 // New returns a Reporter. Its Notifications are not running yet.
@@ -76,7 +77,7 @@ func (r *Reporter) Local() api.Local {
 		l.WithoutStateFor = time.Since(r.proc.Started)
 	}
 	l.AwaitsRaft, l.Busy, l.Recloning, l.Unpolled = !r.store.Votes(), v.Busy, v.Recloning, v.Unpolled
-	l.Flushing, l.Restored = r.sources.Flushing(), r.sources.Restored()
+	l.Flushing, l.Restored, l.Undone = r.sources.Flushing(), r.sources.Restored(), r.sources.Undone()
 	l.Overloaded = r.overload.String()
 	l.CommitsBlocked = r.readiness.blocked.Load()
 	l.Failovers, l.Seen = r.obs.Failovers()

@@ -164,6 +164,23 @@ func ServeStream(r *http.Request) {
 // Stream sends a request of any length to a peer at address, on a connection of its own. The caller
 // closes the response.
 func (c *Client) Stream(ctx context.Context, to cluster.NodeID, address, path string, body io.Reader) (io.ReadCloser, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+string(to)+path, body)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := c.streamClient(to, address).Do(req)
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, MaxBody))
+		_ = resp.Body.Close()
+		return nil, refusal(to, resp, text)
+	}
+	return resp.Body, nil
+}
+
+func (c *Client) streamClient(to cluster.NodeID, address string) *http.Client {
 	cl := c.client(to, address, c.admits)
 	t := cl.Transport.(*http.Transport)
 	dial := t.DialTLSContext
@@ -175,20 +192,7 @@ func (c *Client) Stream(ctx context.Context, to cluster.NodeID, address, path st
 		}
 		return conn, err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+string(to)+path, body)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := cl.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, MaxBody))
-		_ = resp.Body.Close()
-		return nil, refusal(to, resp, text)
-	}
-	return resp.Body, nil
+	return cl
 }
 
 // PostByName is Post to whoever has a certificate of the cluster's CA with this name.

@@ -52,10 +52,13 @@ type Transaction struct {
 	Time    time.Time `json:"time"`
 	LSN     xlog.LSN  `json:"lsn"` // of its commit
 	Changes []Change  `json:"changes"`
+	// Began is its first record, if a copy that ends later cannot read the tables that it changed.
+	Began xlog.LSN `json:"began_lsn,omitempty"`
 	// Partial means that it began before the WAL that was read, and may have changed more.
 	Partial bool      `json:"partial,omitempty"`
 	Series  int       `json:"transactions,omitempty"` // the number of transactions
 	Until   time.Time `json:"until,omitzero"`
+	LastXID uint32    `json:"last_xid,omitempty"`
 }
 
 func (t Transaction) size() (rows int64) {
@@ -130,7 +133,7 @@ func (s *Scanner) Report() Report {
 }
 
 func (s *Scanner) describe(w *work) Transaction {
-	t := Transaction{XID: w.xid, Time: w.time, LSN: w.lsn, Partial: w.partial}
+	t := Transaction{XID: w.xid, Time: w.time, LSN: w.lsn, Began: w.stop, Partial: w.partial}
 	for _, a := range w.actions {
 		t.Changes = append(t.Changes, s.names.ofAction(a))
 	}

@@ -1,6 +1,7 @@
 package changes
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -14,8 +15,9 @@ type Scanner struct {
 	names *names
 
 	contents xlog.Contents
-	open     map[uint32]*work // by transaction or subtransaction
-	firstXID uint32           // those from this one on began within the stretch; 0 until that is known
+	open     map[uint32]*work     // by transaction or subtransaction
+	began    map[uint32]beginning // likewise
+	firstXID uint32               // those from this one on began within the stretch; 0 until that is known
 
 	commits    int
 	largest    map[xlog.Relation][]*work // for each file, and under the zero value for all
@@ -35,6 +37,14 @@ type work struct {
 	time    time.Time
 	lsn     xlog.LSN
 	partial bool
+	// stop is its first record, if a standby could not be read while it ran.
+	stop xlog.LSN
+}
+
+// beginning is a transaction's first record.
+type beginning struct {
+	lsn   xlog.LSN
+	locks bool // it has taken an exclusive lock since
 }
 
 type rowCounts struct{ deleted, updated int64 }
@@ -50,6 +60,9 @@ type action struct {
 // mostStructural bounds the memory where a test suite truncates its tables all day. The latest stay.
 const mostStructural = 100000
 
+// cachedSubtransactions is how many a transaction may have before a new hot standby admits nobody.
+const cachedSubtransactions = 64
+
 // NewScanner asks live for each database that the WAL changes. It may return the zero Catalog.
 func NewScanner(q Query, live func(database uint32) Catalog) *Scanner {
 	return &Scanner{query: q, names: newNames(live), largest: map[xlog.Relation][]*work{}, timelines: map[timeline]map[int]step{}}
@@ -58,6 +71,7 @@ func NewScanner(q Query, live func(database uint32) Catalog) *Scanner {
 // Begin starts a stretch.
 func (s *Scanner) Begin() {
 	s.open, s.firstXID, s.names.rows = map[uint32]*work{}, 0, xlog.Rows{}
+	s.began = map[uint32]beginning{}
 }
 
 // Add takes the next record. It ignores one whose layout is unknown.
@@ -68,6 +82,9 @@ func (s *Scanner) Add(r xlog.Record) {
 	}
 	if next, ok := r.NextXID(); ok && s.firstXID == 0 {
 		s.firstXID = next
+	}
+	if b := s.began[r.XID()]; r.XID() != 0 {
+		s.began[r.XID()] = beginning{cmp.Or(b.lsn, r.Start), b.locks || r.LocksExclusively()}
 	}
 	c := &s.contents
 	if c.Read(r) != nil {
@@ -128,7 +145,12 @@ func (s *Scanner) addCatalogChange(w *work, catalog catalogID, c *xlog.Contents)
 
 func (s *Scanner) end(r xlog.Record, e xlog.Ending) {
 	w := s.open[e.XIDs[0]]
+	first, blocksReaders := r.Start, len(e.XIDs) > cachedSubtransactions
 	for _, xid := range e.XIDs {
+		if b, ok := s.began[xid]; ok {
+			first, blocksReaders = min(first, b.lsn), blocksReaders || b.locks
+		}
+		delete(s.began, xid)
 		if sub := s.open[xid]; w == nil {
 			w = sub
 		} else if sub != nil && sub != w {
@@ -146,6 +168,9 @@ func (s *Scanner) end(r xlog.Record, e xlog.Ending) {
 	}
 	w.xid, w.time, w.lsn = e.XIDs[0], at, r.Start
 	w.partial = s.firstXID != 0 && int32(w.xid-s.firstXID) < 0
+	if blocksReaders && !w.partial {
+		w.stop = first
+	}
 	w.settleActions(e.DropsFiles)
 	if len(w.actions) > 0 {
 		s.structural = append(s.structural[max(len(s.structural)-mostStructural+1, 0):], w)

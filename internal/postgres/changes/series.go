@@ -8,8 +8,8 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
-// A script that deletes row by row commits many small transactions, and only a rollback to before
-// the first one helps. This file finds such series among a table's ordinary changes.
+// A script that deletes row by row commits many small transactions, which must be undone
+// together. This file finds such series among a table's ordinary changes.
 
 const (
 	// mostSteps bounds the memory for each table. A step is at least a second.
@@ -31,6 +31,8 @@ type step struct {
 	rows, largest int64
 	xid           uint32 // of the first
 	lsn           xlog.LSN
+	lastXID       uint32
+	lastLSN       xlog.LSN
 	from, to      time.Time
 }
 
@@ -41,6 +43,9 @@ func (s step) plus(o step) step {
 	s.transactions, s.rows, s.largest = s.transactions+o.transactions, s.rows+o.rows, max(s.largest, o.largest)
 	if o.to.After(s.to) {
 		s.to = o.to
+	}
+	if o.lastLSN > s.lastLSN {
+		s.lastXID, s.lastLSN = o.lastXID, o.lastLSN
 	}
 	return s
 }
@@ -61,7 +66,7 @@ func (s *Scanner) addToTimelines(w *work) {
 			if s.timelines[key] == nil {
 				s.timelines[key] = map[int]step{}
 			}
-			s.timelines[key][at] = s.timelines[key][at].plus(step{1, rows, rows, w.xid, w.lsn, w.time, w.time})
+			s.timelines[key][at] = s.timelines[key][at].plus(step{1, rows, rows, w.xid, w.lsn, w.xid, w.lsn, w.time, w.time})
 		}
 	}
 }
@@ -119,7 +124,7 @@ func (s *Scanner) allSeries() []Transaction {
 				c.Updated = series.rows
 			}
 			all = append(all, Transaction{XID: series.xid, Time: series.from, LSN: series.lsn, Changes: []Change{c},
-				Series: series.transactions, Until: series.to, Partial: s.stepOf(series.from) <= seriesPause})
+				Series: series.transactions, LastXID: series.lastXID, Until: series.to, Partial: s.stepOf(series.from) <= seriesPause})
 		}
 	}
 	return all

@@ -97,6 +97,15 @@ func (c *Contents) readPlaces(manager byte) {
 	}
 }
 
+// EachNew visits the row versions that the record adds. COPY adds many in one record.
+func (c *Contents) EachNew(visit func(Place)) {
+	if c.Op == RowInsert && c.New.Item == 0 {
+		c.eachItem(func(item uint16) { visit(Place{c.New.Page, item}) })
+	} else if c.Op != RowOverwrite && c.New.Item != 0 {
+		visit(c.New)
+	}
+}
+
 func (b blockReference) page() Page { return Page{b.Relation, b.block} }
 
 // Rows has the columns of the row versions on some pages, as far as the WAL has shown them. After a
@@ -165,23 +174,29 @@ func columnsOf(data cursor) []byte {
 	return data
 }
 
-// eachInserted reads an xl_heap_multi_insert.
-func (c *Contents) eachInserted(visit func(item uint16, columns []byte)) {
-	main, data := c.main, c.blocks[0].data
+// eachItem reads the main data of an xl_heap_multi_insert.
+func (c *Contents) eachItem(visit func(item uint16)) {
+	main := c.main
 	main.skip(2)
 	for i := range main.uint16() {
-		item := i + 1
-		if c.kind&heapInitPage == 0 {
-			item = main.uint16()
+		if c.kind&heapInitPage != 0 {
+			visit(i + 1)
+		} else {
+			visit(main.uint16())
 		}
-		length := uint64(data.uint16()) + 5
-		tuple, ok := data.take(length)
-		if !ok {
-			return
-		}
-		data.skip(uint32(length % 2))
-		visit(item, slices.Clone(columnsOf(tuple)))
 	}
+}
+
+// eachInserted reads the rows of an xl_heap_multi_insert.
+func (c *Contents) eachInserted(visit func(item uint16, columns []byte)) {
+	data := c.blocks[0].data
+	c.eachItem(func(item uint16) {
+		length := uint64(data.uint16()) + 5
+		if tuple, ok := data.take(length); ok {
+			data.skip(uint32(length % 2))
+			visit(item, slices.Clone(columnsOf(tuple)))
+		}
+	})
 }
 
 // updated returns the new version of an update, whose record leaves out the ends that it shares with

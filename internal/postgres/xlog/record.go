@@ -151,6 +151,12 @@ func (r Record) NextXID() (xid uint32, ok bool) {
 	return c.uint32(), true
 }
 
+// LocksExclusively reports whether the record makes a standby lock a relation against readers.
+func (r Record) LocksExclusively() bool {
+	const standbyLock = 0x00
+	return r.Manager() == rmStandby && r.Kind() == standbyLock
+}
+
 // DropsDatabase reports whether replay of the record deletes a database's files.
 func (r Record) DropsDatabase() bool {
 	if r.Magic < wal.Magic15 {
@@ -184,6 +190,17 @@ func (r Record) MessagePrefix() string {
 		return ""
 	}
 	return r.payload().stringAt(24)
+}
+
+// Message returns the contents given to pg_logical_emit_message, or nil.
+func (r Record) Message() []byte {
+	prefix := r.MessagePrefix()
+	if prefix == "" {
+		return nil
+	}
+	c := r.payload()
+	c.skip(24 + uint32(len(prefix)) + 1)
+	return c
 }
 
 // InPlaceTablespace returns, for a CREATE TABLESPACE record, the patches that

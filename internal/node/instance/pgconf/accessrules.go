@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/postgres/hba"
+	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
 )
 
 // AccessMode says who may connect.
@@ -45,13 +46,16 @@ func HBAText(d AccessMode, user []string, alone bool) string {
 	b.WriteString(HBAHeader(d))
 	fmt.Fprintf(&b, "local all %s peer map=%s\n", pgname.RoleAgent, identMap)
 	fmt.Fprintf(&b, "local all %s peer map=%s\n", pgname.RoleRescue, identMap)
+	if d != AccessClosed {
+		fmt.Fprintf(&b, "local all %s peer map=%s\n", unprivileged.Role, identMap)
+	}
 	if !alone {
 		fmt.Fprintf(&b, "hostssl replication %s all cert map=%s\n", pgname.RoleReplication, identMap)
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", pgname.RoleRewind, identMap)
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", pgname.RoleReplication, identMap) // slot synchronization
 		b.WriteString(externalRules(d))
 	}
-	ours := strings.Join([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue}, ",")
+	ours := strings.Join([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue, unprivileged.Role}, ",")
 	for _, how := range []string{"local %s %s reject\n", "host %s %s all reject\n"} {
 		fmt.Fprintf(&b, how, "replication", "all")
 		fmt.Fprintf(&b, how, "all", ours)

@@ -21,6 +21,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
+	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
 )
 
 // Config owns the configuration files: the durable ones in the data directory and the permit
@@ -208,6 +209,7 @@ func (cf *Config) IdentText() string {
 	for _, u := range []string{"root", cf.User.Name} {
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleAgent)
 		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleRescue)
+		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, unprivileged.Role)
 	}
 	for _, role := range []string{pgname.RoleReplication, pgname.RoleRewind} {
 		for _, peer := range cf.AdmittedPeers() {
