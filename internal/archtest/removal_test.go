@@ -37,6 +37,7 @@ var mayRemoveTrees = map[string]struct {
 	"node/instance/peer":             {1, "credentials of tools"},
 	"node/instance/instancetest":     {2, "the directories of tests"},
 	"node/backup":                    {4, "scratch restores, and an unfinished first restore"},
+	"node/undojob":                   {1, "the copies of an undo"},
 	"node/rollback":                  {1, "the socket directory of a preview"},
 	"node/guard":                     {1, "a lock file of another user"},
 	"node/quorum":                    {1, "the Raft log of a voter that was replaced"},

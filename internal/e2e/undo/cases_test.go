@@ -48,7 +48,9 @@ var undoCases = map[string]undoCase{
 		CREATE TRIGGER usual AFTER INSERT OR DELETE ON notes FOR EACH ROW EXECUTE FUNCTION log();
 		CREATE TRIGGER always AFTER INSERT OR DELETE ON notes FOR EACH ROW EXECUTE FUNCTION log(); ALTER TABLE notes ENABLE ALWAYS TRIGGER always`, mistake: "DELETE FROM notes WHERE id < 5"},
 	"no superuser's rights": {setup: `CREATE FUNCTION harmless(int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-			IF current_setting('application_name') = 'holdfast undo' AND (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN RAISE 'superuser'; END IF; RETURN true; END $$;
+			IF current_setting('application_name') !~ 'holdfast undo|pg_restore' THEN RETURN true; END IF;
+			IF (SELECT rolsuper FROM pg_roles WHERE rolname = current_user) THEN RAISE 'superuser'; END IF;
+			BEGIN PERFORM set_config('role', 'holdfast', true); EXCEPTION WHEN insufficient_privilege THEN RETURN true; END; RAISE 'it can become a superuser'; END $$;
 		CREATE TABLE a (id int PRIMARY KEY CHECK (harmless(id))); CREATE INDEX ON a (id) WHERE harmless(1); INSERT INTO a VALUES (1), (2); CREATE TABLE b (LIKE a INCLUDING ALL); INSERT INTO b VALUES (1);
 		ALTER TABLE a ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; RESET ROLE; CREATE TABLE root (id int PRIMARY KEY REFERENCES a ON DELETE CASCADE); INSERT INTO root VALUES (1);
 		CREATE TABLE roots (id serial PRIMARY KEY); INSERT INTO roots DEFAULT VALUES`, mistake: "RESET ROLE; DELETE FROM a; DROP TABLE b, roots"},

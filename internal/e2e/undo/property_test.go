@@ -88,7 +88,7 @@ func (w *world) write(parity int, keepsRows bool) string {
 	case kind == 1:
 		return w.insert(t, 20, own)
 	case kind == 2:
-		return "DO $$ BEGIN " + w.write(parity, keepsRows) + "; RAISE 'undo'; EXCEPTION WHEN raise_exception THEN NULL; END $$"
+		return "DO $$ BEGIN DELETE FROM " + t.name + " WHERE " + some + "; " + w.insert(t, 20, own) + "; RAISE 'back'; EXCEPTION WHEN raise_exception THEN NULL; END $$"
 	default:
 		return fmt.Sprintf("UPDATE %s SET %c = %s WHERE %s", t.name, "ab"[column], w.value(t, column), some)
 	}

@@ -3,6 +3,7 @@ package undo
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -21,15 +22,20 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// printed returns the arguments of the first command that `holdfast changes` prints after a line.
-func (f *fixture) printed(line string) []string {
+// printed returns the arguments of the first command that `holdfast changes` prints after a line. A
+// series shows once enough ordinary time has passed.
+func (f *fixture) printed(line string) (args []string) {
 	f.Helper()
-	found := f.primary.MustRun("changes")
-	command := regexp.MustCompile(regexp.QuoteMeta(line) + `\n(?:    [^h].*\n)*    holdfast (.*)`).FindStringSubmatch(found)
-	if command == nil {
-		f.Fatalf("%q is not listed with a command:\n%s", line, found)
-	}
-	return strings.Fields(command[1])
+	f.Eventually("a command for "+line, func() error {
+		found := f.primary.MustRun("changes")
+		command := regexp.MustCompile(regexp.QuoteMeta(line) + `\n(?:    [^h].*\n)*    holdfast (.*)`).FindStringSubmatch(found)
+		if command == nil {
+			return errors.New(found)
+		}
+		args = strings.Fields(command[1])
+		return nil
+	})
+	return args
 }
 
 // question is a command that waits for its answer.
@@ -150,7 +156,7 @@ func TestUndoOverTime(t *testing.T) {
 		before := f.dump(shop)
 		q := f.ask(f.primary, command...)
 		used, err := exec.CommandContext(t.Context(), "sh", "-c", `find "$0"/holdfast-undo-* -type f -size +17M -printf '%b '`, f.scratch).Output()
-		if f.must(err); string(used) != "0 " {
+		if f.must(err); string(used) != "0 0 " { // in shop and in control
 			t.Errorf("the large table takes %q blocks", used)
 		}
 		f.refused(command, "another undo or restore of a database is running")
@@ -210,10 +216,13 @@ func TestUndoSeries(t *testing.T) {
 	f := start(t, []string{"a"})
 	f.reset()
 	f.both(shopSQL, "INSERT INTO customers (email, name) SELECT i, i FROM generate_series(21, 100) i")
+	var all, ordinary []string
 	for id := 1; id <= 15; id++ {
-		f.mistake(fmt.Sprint("DELETE FROM customers WHERE id = ", id))
-		f.both(fmt.Sprint("UPDATE customers SET visits = 1 WHERE id = ", id+20), fmt.Sprint("INSERT INTO notes VALUES (", id+100, ")"))
+		others := []string{fmt.Sprint("UPDATE customers SET visits = 1 WHERE id = ", id+20), fmt.Sprint("INSERT INTO notes VALUES (", id+100, ")")}
+		all, ordinary = append(append(all, fmt.Sprint("DELETE FROM customers WHERE id = ", id)), others...), append(ordinary, others...)
 	}
+	f.sql(shop, all...)
+	f.sql(control, ordinary...)
 	command := f.printed("deleted 15 rows of s.customers in shop")
 	if plan := f.undo(command[1:]...); plan.Transactions != 15 || !plan.Complete {
 		t.Errorf("%v: %+v", command, plan)
@@ -244,7 +253,7 @@ func TestDatabaseRestore(t *testing.T) {
 	f.primary.MustRun("role", "create", "reports", "--read-only", "--database", shop)
 	f.reset()
 	f.both(undoCases["a dropped table"].setup, "SELECT lo_from_bytea(77, 'x')", "CREATE SCHEMA other; GRANT ALL ON SCHEMA other TO app; RESET ROLE; SET ROLE app; CREATE TABLE other.theirs AS SELECT 1 AS x")
-	f.both("RESET ROLE; CREATE SCHEMA own; GRANT ALL ON SCHEMA own TO shop; SET ROLE shop; SET search_path = own, s; " + strings.ReplaceAll(undoCases["no superuser's rights"].setup, "= 'holdfast undo'", "~ 'holdfast undo|pg_restore'"))
+	f.both("RESET ROLE; CREATE SCHEMA own; GRANT ALL ON SCHEMA own TO shop; SET ROLE shop; SET search_path = own, s; " + undoCases["no superuser's rights"].setup)
 	f.sql("postgres", `RESET ROLE; ALTER DATABASE shop SET search_path = "$user", s; ALTER ROLE shop IN DATABASE shop SET work_mem = '5MB'; ALTER DATABASE shop CONNECTION LIMIT 40; COMMENT ON DATABASE shop IS 'it''s ours'`)
 	describe := func(name string) string {
 		return f.sql("postgres", `SELECT (datdba, encoding, datcollate, to_jsonb(d) -> 'daticulocale', to_jsonb(d) -> 'datlocale', datconnlimit, ARRAY(SELECT unnest(datacl)::text ORDER BY 1), shobj_description(oid, 'pg_database'),

@@ -281,8 +281,16 @@ func (r *Restore) load(ctx context.Context, dump *dumptoc.Dump) error {
 }
 
 // inLoadOrder grants the rights on schemas first, which the owners of their tables need, and all others
-// after the rows. Comments wait too, which saves changes of the session.
+// after the rows. A superuser's foreign key precedes the indexes that it does not need, because its
+// check would evaluate their expressions.
 func inLoadOrder(entries []dumptoc.Entry) []dumptoc.Entry {
+	early := map[int]bool{}
+	for _, e := range slices.Backward(entries) {
+		early[e.ID] = early[e.ID] || e.Privileged && e.Is("FK CONSTRAINT")
+		for _, id := range e.Needs {
+			early[id] = early[id] || early[e.ID]
+		}
+	}
 	rank := func(e dumptoc.Entry) int {
 		switch {
 		case e.Is("SCHEMA"):
@@ -290,9 +298,11 @@ func inLoadOrder(entries []dumptoc.Entry) []dumptoc.Entry {
 		case e.Is("ACL - SCHEMA"):
 			return 1
 		case e.Is("ACL", "DEFAULT ACL", "COMMENT", "EVENT TRIGGER"):
-			return 3
-		case e.Is("MATERIALIZED VIEW DATA"):
 			return 4
+		case e.Is("MATERIALIZED VIEW DATA"):
+			return 5
+		case e.AfterData && !early[e.ID]:
+			return 3
 		}
 		return 2
 	}

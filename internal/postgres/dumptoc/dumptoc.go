@@ -243,7 +243,7 @@ func output(cmd *exec.Cmd) (string, error) {
 	messages := tailbuf.Buffer{Limit: 4 << 10}
 	cmd.Stdout, cmd.Stderr = &out, &messages
 	if err := childproc.Run(cmd, priority.Start); err != nil {
-		return "", fmt.Errorf("%w:%s", err, localpg.Excerpt(messages.String()))
+		return "", fmt.Errorf("%s: %w%s", filepath.Base(cmd.Path), err, localpg.Excerpt(messages.String()))
 	}
 	return out.String(), nil
 }
