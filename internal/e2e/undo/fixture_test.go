@@ -157,7 +157,8 @@ func (f *fixture) wantSame(got, want []string) {
 			differences = append(differences, fmt.Sprintf("%+d %.300s", n, line))
 		}
 	}
-	if slices.Sort(differences); len(differences) > 0 {
+	slices.Sort(differences)
+	if len(differences) > 0 {
 		f.Fatalf("the database differs in %d lines:\n%s", len(differences), strings.Join(differences[:min(20, len(differences))], "\n"))
 	}
 }

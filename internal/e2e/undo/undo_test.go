@@ -57,7 +57,8 @@ func (f *fixture) ask(n *clustertest.Node, args ...string) *question {
 	f.must(q.Start())
 	for !strings.HasSuffix(q.shown, "Type yes to go on:") {
 		part, err := q.out.ReadString(':')
-		if q.shown += part; err != nil {
+		q.shown += part
+		if err != nil {
 			f.Fatalf("there was no question:\n%s", q.shown)
 		}
 	}
@@ -156,7 +157,8 @@ func TestUndoOverTime(t *testing.T) {
 		before := f.dump(shop)
 		q := f.ask(f.primary, command...)
 		used, err := exec.CommandContext(t.Context(), "sh", "-c", `find "$0"/holdfast-undo-* -type f -size +17M -printf '%b '`, f.scratch).Output()
-		if f.must(err); string(used) != "0 0 " { // in shop and in control
+		f.must(err)
+		if string(used) != "0 0 " { // in shop and in control
 			t.Errorf("the large table takes %q blocks", used)
 		}
 		f.refused(command, "another undo or restore of a database is running")

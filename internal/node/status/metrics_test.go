@@ -22,7 +22,7 @@ func TestAlarmReachesMetricsAndLog(t *testing.T) {
 	p := &process.Process{Config: &config.Node{Cluster: "c", Node: "n", State: t.TempDir()}, Alarms: alarm.NewBoard(slog.New(slog.NewTextHandler(&log, nil)))}
 	a := &Reporter{proc: p, store: &store.Store{}, obs: observe.New("n", p.Config.State, p.Alarms, nil), sources: Sources{Proxies: proxyhub.New(nil, nil, nil), PendingEdits: func() (bool, []string) { return false, nil },
 		Certificates: func() []api.Certificate { return nil }, Flushing: func() bool { return false }, RecoveryAbandoned: func() string { return "" },
-		Restored: func() *api.RestoredCopy { return nil }}}
+		Restored: func() *api.RestoredCopy { return nil }, Undone: func() *api.Undone { return nil }}}
 	for _, step := range []struct{ text, value string }{{"", "0"}, {"first", "1"}, {"second", "1"}, {"", "0"}} {
 		a.proc.Alarms.Set(alarm.HookFailed, step.text)
 		if got := a.Local().Alarms["hook-failed"]; got != step.text {

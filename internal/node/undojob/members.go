@@ -147,8 +147,9 @@ func (m *members) onStandbys(ctx context.Context, f func(*pgx.Conn) error) (fail
 		if member.Postgres == "" || member.Node == m.status.Primary {
 			continue
 		}
-		var c *pgx.Conn
-		if c, results[i] = m.connect(ctx, member.Node, member.Node); results[i] != nil {
+		c, err := m.connect(ctx, member.Node, member.Node)
+		if err != nil {
+			results[i] = err
 			continue
 		}
 		all.Go(func() {

@@ -66,6 +66,7 @@ type Restore struct {
 	then    database
 	copy    undo.Copy
 	source  *pgx.Conn // in the copy's database
+	resume  []string  // restarts the present database's subscriptions
 }
 
 // New begins a restore. The caller must call Close.
@@ -215,16 +216,16 @@ func (r *Restore) Apply(ctx context.Context) (Plan, error) {
 		err = r.install(ctx, sequences)
 	}
 	if err != nil && !errors.Is(err, ErrUnknownOutcome) {
-		r.cleanUp(ctx, "DROP DATABASE IF EXISTS "+staged+" WITH (FORCE)", "DROP ROLE IF EXISTS "+unprivileged.Role)
+		r.cleanUp(ctx, r.cluster.Config().Database, "DROP DATABASE IF EXISTS "+staged+" WITH (FORCE)", "DROP ROLE IF EXISTS "+unprivileged.Role)
 	}
 	return r.plan, err
 }
 
 // cleanUp runs statements in a new session, also after ctx has ended.
-func (r *Restore) cleanUp(ctx context.Context, statements ...string) {
+func (r *Restore) cleanUp(ctx context.Context, database string, statements ...string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
 	defer cancel()
-	c, err := pgsession.Open(ctx, r.cluster.Config())
+	c, err := pgsession.OpenIn(ctx, r.cluster.Config(), database)
 	if err != nil {
 		return
 	}

@@ -46,7 +46,10 @@ func (r *Restore) install(ctx context.Context, sequences []sequence) (err error)
 		reopen := fmt.Sprintf("ALTER DATABASE %s CONNECTION LIMIT %d", ident(r.request.Name), model.Limit)
 		defer func() {
 			if err != nil {
-				r.cleanUp(ctx, reopen)
+				r.cleanUp(ctx, r.cluster.Config().Database, reopen)
+			}
+			if err != nil && !errors.Is(err, ErrUnknownOutcome) {
+				r.cleanUp(ctx, r.request.Name, r.resume...)
 			}
 		}()
 		if err := r.closePresent(ctx); err != nil {
@@ -80,7 +83,12 @@ func (r *Restore) closePresent(ctx context.Context) error {
 	if _, err := r.cluster.Exec(ctx, "ALTER DATABASE "+ident(r.request.Name)+" CONNECTION LIMIT 0"); err != nil {
 		return fmt.Errorf("close the present database: %w", err)
 	}
-	for _, name := range r.plan.Subscriptions {
+	running, err := column(ctx, r.cluster, "SELECT subname::text FROM pg_subscription WHERE subdbid = $1 AND subenabled", r.present.OID)
+	if err != nil {
+		return fmt.Errorf("list the subscriptions: %w", err)
+	}
+	for _, name := range running {
+		r.resume = append(r.resume, "ALTER SUBSCRIPTION "+ident(name)+" ENABLE")
 		if err := r.execIn(ctx, r.request.Name, "ALTER SUBSCRIPTION "+ident(name)+" DISABLE"); err != nil {
 			return fmt.Errorf("stop the subscription %s: %w", name, err)
 		}

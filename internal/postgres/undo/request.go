@@ -157,11 +157,12 @@ func (p Plan) Obstacle(q Request) error {
 	if len(p.NotUndone) > 0 && !q.Partial {
 		flags = append(flags, "--partial")
 	}
+	isSettled := p.ConflictCount() == 0 && (len(p.NotUndone) == 0 || p.UndoneBy != 0)
 	switch {
-	case len(flags) == 0 && (p.Changes() || p.ConflictCount() == 0 && len(p.NotUndone) == 0):
+	case p.Changes() && len(flags) == 0, !p.Changes() && isSettled:
 		return nil
 	case !p.Changes():
-		return refuse("nothing was changed, because no part of %s can be undone: see `holdfast database restore` and `holdfast branch`", p.Subject())
+		return refuse("nothing was changed, because nothing else of %s can be undone: to look at the earlier state, use `holdfast database restore --as`", p.Subject())
 	}
 	return refuse("nothing was changed: to undo only the rest, add %s", strings.Join(flags, " "))
 }
