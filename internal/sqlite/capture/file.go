@@ -248,10 +248,11 @@ func (f *file) Frame(frame dbfile.Frame) error {
 	return nil
 }
 
-// Finish implements dbfile.Sink. A commit to a file that was overwritten, or that has a second WAL, would corrupt the standby's.
+// Finish implements dbfile.Sink. After the file or its WAL was replaced,
+// a commit may rest on pages that the standby lacks, and would corrupt the standby's file.
 func (f *file) Finish(c dbfile.Change) (err error) {
 	db := f.files.Member(f.name)
-	if db != nil && (db.IsOverwrittenNow() || db.HasSecondWAL()) {
+	if db != nil && (db.HasSuccessor() || db.HasBrokenJournals()) {
 		return dbfile.ErrReplaced
 	}
 	if f.origin != dbfile.Start {

@@ -62,6 +62,9 @@ type DB struct {
 	log       os.FileInfo // of that
 	successor *os.File    // see Detach
 
+	// indexMu guards these too. Neither returns to false.
+	hadSecondWAL, wasEmptied bool
+
 	watchMu     sync.Mutex
 	first       checkpointState
 	last        fingerprint

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -89,12 +90,44 @@ func TestSecondWALIsNoticed(t *testing.T) {
 		for _, suffix := range suffixes {
 			check(t, os.Remove(d.path+suffix))
 		}
-		if d.HasSecondWAL() {
+		if d.HasBrokenJournals() {
 			t.Errorf("without %q, commits are refused before another program has come", suffixes)
 		}
 		once(t, d.path)("INSERT INTO t VALUES ('other');")
-		if !d.HasSecondWAL() {
+		if !d.HasBrokenJournals() {
 			t.Errorf("another program's new %q is not noticed", suffixes)
 		}
+		check(t, os.Remove(d.path+"-shm"))
+		if !d.HasBrokenJournals() {
+			t.Errorf("a second deletion hides another program's new %q", suffixes)
+		}
 	}
+}
+
+func TestEmptiedWALIsNoticed(t *testing.T) {
+	for name, sizes := range map[string][]int64{"empty": {0}, "cut": {100}, "written again": {0, 1 << 20}} {
+		d, _ := withBackup(t)
+		for _, size := range sizes {
+			check(t, os.Truncate(d.path+"-wal", size))
+		}
+		if _, err := d.WAL(); !errors.Is(err, ErrReplaced) || !d.HasBrokenJournals() {
+			t.Errorf("%s: the WAL's end is read with %v", name, err)
+		}
+	}
+}
+
+func TestRestartsOfTheWALDoNotBreakIt(t *testing.T) {
+	d, _ := withBackup(t)
+	script := "PRAGMA synchronous=OFF; PRAGMA journal_size_limit=0;" + strings.Repeat(`
+		INSERT INTO t VALUES (randomblob(9000)); PRAGMA wal_checkpoint(TRUNCATE); DELETE FROM t; PRAGMA wal_checkpoint;`, 1000)
+	writer := exec.CommandContext(t.Context(), testenv.Program(t, "sqlite3"), d.path)
+	writer.Stdin = strings.NewReader(script)
+	done := make(chan error, 1)
+	go func() { done <- writer.Run() }()
+	for len(done) == 0 {
+		if d.HasBrokenJournals() {
+			t.Fatal("a restart counts as an emptied WAL")
+		}
+	}
+	check(t, <-done)
 }

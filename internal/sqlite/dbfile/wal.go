@@ -1,6 +1,7 @@
 package dbfile
 
 import (
+	"errors"
 	"fmt"
 	"os"
 
@@ -46,7 +47,30 @@ func (d *DB) WAL() (p WALPosition, err error) {
 	if err != nil {
 		return p, err
 	}
+	if d.isEmptied(header) {
+		return p, fmt.Errorf("%s-wal was emptied, so it counts as %w", d.path, ErrReplaced)
+	}
 	return header.end(), nil
+}
+
+// isEmptied reports whether the WAL has lost commits that its index shows, now or earlier. The caller holds d.indexMu.
+// SQLite writes frames before the index shows them, and resets the index before it truncates or reuses the WAL.
+func (d *DB) isEmptied(header indexHeader) bool {
+	end := header.end()
+	if d.wasEmptied || end.Frames == 0 {
+		return d.wasEmptied
+	}
+	start, pageSize, err := readWALHeader(d.wal)
+	if err != nil && !errors.Is(err, errNoHeader) { // a failed read proves nothing
+		return false
+	}
+	info, err := d.wal.Stat()
+	if err != nil || start.Salt == end.Salt && info.Size() >= walHeaderSize+end.Frames*(frameHeaderSize+pageSize) {
+		return false
+	}
+	after, valid, _ := peekIndexHeader(d.index)
+	d.wasEmptied = valid && after.end().Includes(end)
+	return d.wasEmptied
 }
 
 // AwaitsCheckpoint reports whether the WAL has frames that are not in the database file.
@@ -98,20 +122,42 @@ func (d *DB) checkInPlace() (err error) {
 	return nil
 }
 
-// HasSecondWAL reports whether a program has opened the file after its WAL or that WAL's index was deleted.
-// Such a program checkpoints into the same file, so a later commit may rest on pages that no standby has.
-func (d *DB) HasSecondWAL() bool {
+// HasBrokenJournals reports whether the file may get pages that do not follow from the commits so far. Once it is true, it stays so.
+// That is the case if its WAL was emptied, or if a program has opened it after that WAL or its index was deleted.
+// Such a program starts a second WAL, and checkpoints into the same file.
+func (d *DB) HasBrokenJournals() bool {
 	d.indexMu.Lock()
 	defer d.indexMu.Unlock()
-	if d.log == nil {
-		return false
+	if d.log == nil || !isAt(d.file, d.path) {
+		return d.hadSecondWAL || d.wasEmptied
 	}
 	isOther := func(ours os.FileInfo, path string) bool {
 		now, err := os.Stat(path)
 		return err == nil && !os.SameFile(ours, now)
 	}
-	index, err := d.index.Stat()
-	return err == nil && (isOther(d.log, d.path+"-wal") || isOther(index, d.path+"-shm")) && isAt(d.file, d.path)
+	if index, err := d.index.Stat(); err == nil && (isOther(d.log, d.path+"-wal") || isOther(index, d.path+"-shm")) {
+		d.hadSecondWAL = true
+	}
+	header, _, _ := peekIndexHeader(d.index) // its writer may be updating it
+	return d.hadSecondWAL || d.isEmptied(header)
+}
+
+// DisconnectDeletedWAL is Disconnect for a file that has stayed at its path while its WAL or that WAL's index has not.
+// It then closes this connection first, whose last checkpoint may save the WAL's commits. Only Close may follow.
+func (d *DB) DisconnectDeletedWAL() error {
+	d.indexMu.Lock()
+	isInPlace := d.log == nil || isAt(d.log, d.path+"-wal") && isOpenAt(d.index, d.path+"-shm")
+	d.indexMu.Unlock()
+	if isInPlace || !isAt(d.file, d.path) {
+		return nil
+	}
+	d.closeConnection()
+	index, err := os.OpenFile(fmt.Sprint("/proc/self/fd/", d.index.Fd()), os.O_RDWR, 0)
+	if err != nil {
+		return fmt.Errorf("open the WAL index for writing: %w", err)
+	}
+	defer index.Close()
+	return disconnect(d.path, index)
 }
 
 func isAt(file os.FileInfo, path string) bool {

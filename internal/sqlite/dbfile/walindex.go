@@ -191,6 +191,11 @@ func Disconnect(path string) error {
 		return err
 	}
 	defer index.Close()
+	return disconnect(path, index)
+}
+
+// disconnect makes an index unusable, and deletes it if it is still beside the path.
+func disconnect(path string, index *os.File) error {
 	if err := retryBusy(time.Second, func() error { return lock(index, unix.F_WRLCK, writeLock, 1) }); err != nil {
 		return explainWriter(path, index, err)
 	}
@@ -200,7 +205,10 @@ func Disconnect(path string) error {
 	if err := header.write(index); err != nil {
 		return err
 	}
-	return os.Remove(index.Name())
+	if !isOpenAt(index, path+"-shm") {
+		return nil
+	}
+	return os.Remove(path + "-shm")
 }
 
 // indexIsUsed reports whether a connection uses the WAL index. The database must not be open in this process.

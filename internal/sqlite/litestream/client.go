@@ -21,6 +21,7 @@ import (
 type client struct {
 	replica *replica.Replica
 	epoch   uint64
+	check   func(context.Context) error // see Spec.Check
 
 	mu     sync.Mutex
 	recent []replica.File // the last increments that it has stored, without a gap
@@ -94,6 +95,14 @@ func (c *client) WriteLTXFile(ctx context.Context, level int, first, last ltx.TX
 	header, body, err := ltx.PeekHeader(body)
 	if err != nil {
 		return nil, fmt.Errorf("read the LTX header: %w", err)
+	}
+	switch level { // a compaction reads only what the bucket already has
+	case 0: // the body is a local file, which is complete
+		if err := c.check(ctx); err != nil {
+			return nil, err
+		}
+	case replica.SnapshotLevel: // Litestream reads the database during the upload
+		body = checkedReader{body, func() error { return c.check(ctx) }}
 	}
 	f, counted := c.file(level, first, last), &countingReader{Reader: body}
 	err = c.replica.Store(ctx, f, bucket.AtMost(counted, sizeLimit(header)))

@@ -51,7 +51,7 @@ type database struct {
 	expiresAt  atomic.Pointer[time.Time]                // when its last increment has expired; nil before the first upload
 }
 
-func openDatabase(spec Spec, r *replica.Replica, retention time.Duration) (_ *database, err error) {
+func openDatabase(spec Spec, r *replica.Replica, retention time.Duration, check func(context.Context) error) (_ *database, err error) {
 	d := &database{resets: dbfile.NewResetGuard(spec.Path)}
 	if d.stateDir, err = os.Open(spec.StateDir); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func openDatabase(spec Spec, r *replica.Replica, retention time.Duration) (_ *da
 		r = r.Streams(spec.Epoch)
 	}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
-	d.db = newDB(path, filepath.Join(spec.StateDir, replica.Dir(spec.Number())), &client{replica: r, epoch: spec.Number()})
+	d.db = newDB(path, filepath.Join(spec.StateDir, replica.Dir(spec.Number())), &client{replica: r, epoch: spec.Number(), check: check})
 	d.store = litestream.NewStore([]*litestream.DB{d.db}, litestream.DefaultCompactionLevels)
 	d.store.SnapshotRetention = retention + SnapshotPeriod(retention) // a restore starts from the snapshot before its target
 	d.store.SetL0Retention(0)                                         // see expireIncrements

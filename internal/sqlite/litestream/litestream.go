@@ -63,6 +63,10 @@ type Spec struct {
 	StateDir string
 	Epoch    uint64
 	Stream   uint64 // within that epoch; 0 for a single file or a catalog
+
+	// Check fails if the files at Path may no longer be one database. It runs in this process, and must not wait for Litestream.
+	// The bucket gets an increment or a snapshot only if Check has passed after its last page was read.
+	Check func() error
 }
 
 // Number is that of the stream if there is one, and otherwise that of the epoch.
@@ -108,6 +112,8 @@ type Child struct {
 	Log      *slog.Logger
 	Lock     *os.File // of the state directory
 
+	checks sync.Map // the Spec.Check of each open instance, by its ID
+
 	mu      sync.Mutex
 	process *child.Process // nil before the first Open
 	client  *rpc.Client    // of that process
@@ -122,12 +128,14 @@ func (c *Child) Open(spec Spec) (Instance, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.process == nil || c.process.Exited() {
+		c.checks.Clear()
 		if err := c.start(); err != nil {
 			return nil, fmt.Errorf("start Litestream: %w", err)
 		}
 	}
 	c.lastID++
-	i := &instance{id: c.lastID, process: c.process, client: c.client}
+	i := &instance{id: c.lastID, process: c.process, client: c.client, checks: &c.checks}
+	c.checks.Store(i.id, spec.Check)
 	i.opened = routine.Start(func() error { return i.client.Call("Server.Open", OpenRequest{i.id, spec, settings}, new(bool)) })
 	return i, nil
 }
@@ -149,6 +157,7 @@ func (c *Child) start() error {
 		return err
 	}
 	c.process, c.client = process, rpc.NewClient(pipes{replies, requests})
+	go c.serveChecks(c.client)
 	go func() {
 		<-process.Done()
 		if !process.WasStopped() {
@@ -174,6 +183,7 @@ type instance struct {
 	id      uint64
 	process *child.Process
 	client  *rpc.Client
+	checks  *sync.Map    // of its Child
 	opened  func() error // waits for the answer to its first request, which no other may overtake
 }
 
@@ -203,6 +213,7 @@ func (i *instance) Sync(upload bool) (uint64, error) {
 func (i *instance) Close() {
 	overdue := time.AfterFunc(closeLimit, i.process.Kill)
 	defer overdue.Stop()
+	defer i.checks.Delete(i.id)
 	_ = i.opened() // Sync reports a failure
 	if i.client.Call("Server.Close", i.id, new(bool)) != nil {
 		i.process.Kill()

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/benbjohnson/litestream"
@@ -28,6 +29,8 @@ const parallelCompactions = 4
 // Server is the child process. Only net/rpc calls its methods.
 type Server struct {
 	compactions routine.Turns
+	checks      chan checkRequest
+	checking    atomic.Pointer[checkRequest] // the last result of NextCheck
 
 	mu        sync.Mutex
 	replica   *replica.Replica // nil before the first Open
@@ -74,7 +77,7 @@ func (c connection) Close() error {
 }
 
 func newServer() *Server {
-	s := &Server{compactions: routine.NewTurns(parallelCompactions), databases: map[uint64]*database{}}
+	s := &Server{compactions: routine.NewTurns(parallelCompactions), checks: make(chan checkRequest), databases: map[uint64]*database{}}
 	sqlite.RegisterConnectionHook(s.guardConnection)
 	return s
 }
@@ -103,7 +106,8 @@ func (s *Server) Open(request OpenRequest, _ *bool) error {
 	if err := s.configure(request.Settings); err != nil {
 		return err
 	}
-	d, err := openDatabase(request.Spec, s.replica, s.retention)
+	check := func(ctx context.Context) error { return s.check(ctx, request.ID) }
+	d, err := openDatabase(request.Spec, s.replica, s.retention, check)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", request.Spec.Path, err)
 	}

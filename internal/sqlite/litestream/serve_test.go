@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,7 @@ import (
 	"modernc.org/sqlite"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket"
+	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -55,18 +57,19 @@ type served struct {
 	path    string
 	app     *sql.DB
 	replica *replica.Replica
+	verdict *error // of the primary's check
 }
 
 func serve(t *testing.T, name string) served {
 	dir := t.TempDir()
-	s := served{t: t, id: lastID.Add(1), path: filepath.Join(dir, name)}
+	s := served{t: t, id: lastID.Add(1), path: filepath.Join(dir, name), verdict: new(error)}
 	var err error
 	s.replica, err = replica.Open(t.Context(), bucket.Options{URL: "file://" + t.TempDir()})
 	check(t, err)
 	s.app = sql.OpenDB(unhooked{(&url.URL{Scheme: "file", Path: s.path}).String()})
 	t.Cleanup(func() { _ = s.app.Close() })
 	s.exec("PRAGMA journal_mode=WAL; CREATE TABLE t (v)")
-	s.database, err = openDatabase(Spec{Path: s.path, StateDir: dir, Epoch: 1}, s.replica, time.Hour)
+	s.database, err = openDatabase(Spec{Path: s.path, StateDir: dir, Epoch: 1}, s.replica, time.Hour, func(context.Context) error { return *s.verdict })
 	check(t, err)
 	s.first.Do(func() {}) // no compaction in the background
 	s.db.MinCheckpointPageN = 1
@@ -162,5 +165,32 @@ func TestCloseUploadsNothingAndSparesTheOthers(t *testing.T) {
 	}
 	if txid, err := other.upload(); err != nil || txid == 0 {
 		t.Errorf("the other database is at transaction %d: %v", txid, err)
+	}
+}
+
+// atPage is a log handler that runs when a snapshot reads a page.
+type atPage func()
+
+func (atPage) Enabled(context.Context, slog.Level) bool { return true }
+func (h atPage) WithAttrs([]slog.Attr) slog.Handler     { return h }
+func (h atPage) WithGroup(string) slog.Handler          { return h }
+
+func (h atPage) Handle(_ context.Context, r slog.Record) error {
+	if strings.HasPrefix(r.Message, "encode page") {
+		h()
+	}
+	return nil
+}
+
+func TestSnapshotIsCheckedAfterItsLastPage(t *testing.T) {
+	s := serve(t, "a.db")
+	_, err := s.upload()
+	check(t, err)
+	s.db.SetLogger(slog.New(atPage(func() { *s.verdict = dbfile.ErrReplaced })))
+	if _, err := s.db.Snapshot(t.Context()); !errors.Is(err, dbfile.ErrReplaced) {
+		t.Errorf("the snapshot ends with %v", err)
+	}
+	if files, err := s.replica.Level(t.Context(), 1, replica.SnapshotLevel, 0); err != nil || len(files) > 0 {
+		t.Errorf("the bucket has the snapshots %v: %v", files, err)
 	}
 }

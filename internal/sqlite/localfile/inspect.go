@@ -97,7 +97,7 @@ func isAfter(ctime int64, staged ltx.Header) bool {
 	return staged.MaxTXID > 0 && ctime/1e6 > staged.Timestamp
 }
 
-// RecordOverwrite tells the next start that a copy has overwritten the open file.
+// RecordOverwrite tells the next start that a copy has overwritten the open file, or that the checkpoint of a broken WAL may have.
 func (d *File) RecordOverwrite() {
 	if !d.WasOverwritten() {
 		_ = os.WriteFile(d.Dir.Path(statedir.OverwrittenFile), nil, 0o600) // the next call retries
@@ -120,6 +120,6 @@ func (d *File) AdviseOn(v plan.Verdict, different error) error {
 }
 
 func (d *File) refuseOverwritten() error {
-	return errkind.Refuse("%s was overwritten while in use, so it may be corrupt. Move it and its -wal and -shm files away to restore the replica. "+
+	return errkind.Refuse("%s was overwritten while in use, or lost its -wal or -shm file, so it may be corrupt. Move it and its -wal and -shm files away to restore the replica. "+
 		"To go back to a backup instead, put that in their place, and run `holdfast sqlite replicate` once with --force and --exec true", d.Shown)
 }

@@ -348,7 +348,7 @@ func (d *directory) close() (filesStored bool) {
 	d.tree.Close()
 	routine.Each(parallelOpens, d.list(), func(m *member) {
 		m.replicator.unwatch()
-		m.replicator.db.Close()
+		m.replicator.close()
 		m.replicator.file.Dir.Close()
 	})
 	return filesStored

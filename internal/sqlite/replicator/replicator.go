@@ -81,6 +81,16 @@ func (r *Replicator) unwatch() {
 	r.path.isClosed = true
 }
 
+// close disconnects the programs that still use a deleted WAL, if a restore may follow. They would checkpoint into the restored file.
+func (r *Replicator) close() {
+	if r.set.Host.Automatic || r.db.Overwritten() {
+		if err := r.db.DisconnectDeletedWAL(); err != nil {
+			r.file.Log.Warn("another program still uses the deleted WAL, and must reconnect: its checkpoint would damage the database", "path", r.file.Shown, "error", err)
+		}
+	}
+	r.db.Close()
+}
+
 // exclusively runs a change of the state beside the supervisor.
 func (r *Replicator) exclusively(change func() error) error {
 	r.busy.Lock()
@@ -152,7 +162,7 @@ func (r *Replicator) noteRepair() {
 
 func (r *Replicator) openLitestream() error {
 	s := r.stream.Load()
-	spec := litestream.Spec{Path: r.file.Path, StateDir: r.file.Dir.Path(""), Epoch: s.epoch}
+	spec := litestream.Spec{Path: r.file.Path, StateDir: r.file.Dir.Path(""), Epoch: s.epoch, Check: r.checkUpload}
 	if r.name != "" {
 		spec.Stream = s.id.Number
 	}

@@ -270,7 +270,7 @@ func (s *Set) Close(grace time.Duration) Closed {
 	} else {
 		s.closed.FilesStored = layout.Neighbour(s.Host.Path) == ""
 	}
-	s.root.db.Close()
+	s.root.close()
 	s.closed.Checkpointed, _ = dbfile.CheckpointedRevision(s.Host.Path)
 	return *s.closed
 }

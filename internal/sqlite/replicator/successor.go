@@ -29,7 +29,7 @@ type pathWatch struct {
 	mu        sync.Mutex
 	successor *Successor // nil until there is one
 
-	looking  routine.Lock // is held over a look after an event, and guards isClosed
+	looking  routine.Lock // is held over a look after an event or for Litestream, and guards isClosed
 	isClosed bool
 }
 
@@ -71,11 +71,31 @@ func (r *Replicator) watchPath() {
 	})
 }
 
-// checkOverwritten looks for a copy over the open file, which it records for the next start, and for another file at its path.
-// Litestream must then stop, because it would put a mixture of both databases into the replica.
+// checkUpload is Litestream's Spec.Check.
+func (r *Replicator) checkUpload() error {
+	r.path.looking.Lock()
+	defer r.path.looking.Unlock()
+	if r.path.isClosed {
+		return fmt.Errorf("check %s: %w", r.file.Path, os.ErrClosed)
+	}
+	r.checkOverwritten()
+	if _, err := r.db.WAL(); errors.Is(err, dbfile.ErrReplaced) {
+		return err
+	}
+	return nil
+}
+
+// checkOverwritten looks for broken journals and for a copy over the open file, which it records for the next start, and for another file at its path.
+// After the last two, Litestream must stop, because its checkpoint would mix both databases.
 func (r *Replicator) checkOverwritten() {
 	r.db.CheckOverwritten()
-	if _, err := r.db.WAL(); !errors.Is(err, dbfile.ErrReplaced) || !r.db.HasSuccessor() {
+	if _, err := r.db.WAL(); !errors.Is(err, dbfile.ErrReplaced) {
+		return
+	}
+	if r.db.HasBrokenJournals() {
+		r.file.RecordOverwrite()
+	}
+	if !r.db.HasSuccessor() {
 		return
 	}
 	r.reportStall(dbfile.ErrReplaced)
