@@ -5,12 +5,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 
+	"github.com/superfly/ltx"
+
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // control is one host with plain Litestream. It repeats each commit of the application and of `exec`
@@ -95,17 +100,45 @@ func (c *control) recover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.killLitestream()
-	c.check(os.RemoveAll(filepath.Dir(c.db)))
-	c.check(os.Mkdir(filepath.Dir(c.db), 0o700))
-	if out, err := c.litestreamCommand("restore", "-if-replica-exists").CombinedOutput(); err != nil {
-		c.Logf("plain Litestream cannot restore: %v: %s", err, out)
-	}
+	c.restoreLastSound()
 	c.replica++
 	c.exec("PRAGMA journal_mode=WAL")
 	if out, err := c.litestreamCommand("replicate", "-once").CombinedOutput(); err != nil {
 		c.Fatalf("plain Litestream: %v: %s", err, out)
 	}
 	c.startLitestream()
+}
+
+// restoreLastSound goes back one upload at a time while the result is corrupt.
+// After a deletion of the journals, plain Litestream uploads the next WAL as if it continued the deleted one.
+func (c *control) restoreLastSound() {
+	c.Helper()
+	for txid := c.restore(); txid > 1; txid-- {
+		verdict := c.firstValue("PRAGMA integrity_check(1)")
+		if verdict == "ok" {
+			return
+		}
+		c.Logf("plain Litestream's replica is corrupt at transaction %s: %s", txid, verdict)
+		c.restore("-txid", (txid - 1).String())
+	}
+}
+
+// restore replaces the database, and returns the restored transaction. That is 0 if there is none.
+func (c *control) restore(flags ...string) ltx.TXID {
+	c.Helper()
+	c.check(os.RemoveAll(filepath.Dir(c.db)))
+	c.check(os.Mkdir(filepath.Dir(c.db), 0o700))
+	out, err := c.litestreamCommand(append([]string{"restore", "-if-replica-exists", "-json"}, flags...)...).CombinedOutput()
+	if err != nil {
+		c.Logf("plain Litestream cannot restore: %v: %s", err, out)
+	}
+	match := regexp.MustCompile(`"txid": "(\w+)"`).FindSubmatch(out)
+	if match == nil {
+		return 0
+	}
+	txid, err := ltx.ParseTXID(string(match[1]))
+	c.check(err)
+	return txid
 }
 
 // suffer has an event of the primary happen to the control. It is spared those that a single host does not have, and a full disk.
@@ -144,4 +177,25 @@ func (c *control) requireNoBetter(excused map[attempt]fate) {
 		c.Fatalf("plain Litestream kept %d commits that are lost. The first are:\n%+v", len(lost), lost[:min(len(lost), 5)])
 	}
 	c.Logf("plain Litestream has %d of %d commits", len(kept), len(c.repeated))
+}
+
+// The control must keep what it had before the deletion, or the comparison with it proves nothing.
+func TestControlRecoversFromASecondWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	s := onS3(t, s3test.Start)
+	c := &control{host: s.host()}
+	c.db = filepath.Join(t.TempDir(), "storage", "app.db")
+	c.recover()
+	c.exec("CREATE TABLE own AS SELECT 1 x; " + createOther)
+	awaitUpload := func() { time.Sleep(3 * time.Second) }
+	awaitUpload()
+	c.recover()
+	awaitUpload()
+	c.exec(growOwn).insert("a")
+	awaitUpload()
+	c.startSecondWAL(growOther)
+	awaitUpload()
+	c.recover()
+	c.isIntact()
+	c.has("a ")
 }
