@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -123,7 +124,10 @@ func (y *history) suffer(event string, onPrimary bool, delay time.Duration) {
 	powerOn, cut := nothing, slices.IndexFunc(y.hosts, (*host).isPrimary)
 	cutsPower := s.FailoverReady && cut >= 0
 	if cutsPower {
-		powerOn = y.powerCut(y.hosts[cut]) // its foreign writers go on, as they do if only holdfast dies
+		powerOn = y.powerCut(y.hosts[cut])                                  // its foreign writers go on, as they do if only holdfast dies
+		if event == "bucket cut" && !onPrimary && isVouchedFor(s, struck) { // TestSteadyStandbyLosesTheBucket bounds that time
+			undo()
+		}
 		y.primary(y.hosts[cut])
 		y.commit()
 	}
@@ -143,6 +147,11 @@ func (y *history) suffer(event string, onPrimary bool, delay time.Duration) {
 	}
 	y.audit()
 	y.requireSameFiles(y.inodes)
+}
+
+// isVouchedFor reports whether a standby is ready without a report since a time, as only that of a steady primary may be.
+func isVouchedFor(s replica.Status, since time.Time) bool {
+	return slices.ContainsFunc(s.Hosts, func(h replica.Host) bool { return h.Ready && h.Reported.Before(since) })
 }
 
 // allowDestruction excuses the victim's commits to what an event has destroyed. Its writers may

@@ -70,6 +70,25 @@ func TestSteadyPair(t *testing.T) {
 	}
 }
 
+// The limits are those in the manual. A status that begins after them must not say ready.
+func TestSteadyStandbyLosesTheBucket(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for load, limit := range map[string]time.Duration{"busy": 10 * time.Second, "idle": 40 * time.Second} {
+		t.Run(load, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet("app.db")
+			if load == "idle" {
+				f.command = func(*host) string { return "exec sleep 1000" }
+			}
+			standby := f.start(2)[1]
+			f.awaitSteady()
+			standby.silenceBucket()
+			defer standby.reconnect()
+			time.Sleep(limit)
+			f.host().run(3, "Failover: not ready", "status", f.url)
+		})
+	}
+}
+
 // TestCostOfTwoHosts counts the requests for the table in the manual.
 func TestCostOfTwoHosts(t *testing.T) {
 	testenv.SkipUnlessBench(t)
