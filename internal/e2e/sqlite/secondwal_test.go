@@ -63,13 +63,38 @@ func (s *site) startPair() (primary, standby *host) {
 	return primary, standby
 }
 
+// recoverSoundly has the next primary commit the row "c", checks both hosts and the bucket, and returns that primary.
+// It is the standby, unless a stall of this machine has had the old primary give that up.
+func (s *site) recoverSoundly(old, standby *host) (next *host) {
+	s.Helper()
+	s.await("the next primary", func() bool {
+		for _, h := range []*host{old, standby} {
+			if code, body := h.get("/primary"); code == http.StatusOK && strings.Contains(body, `"epoch":2`) {
+				next = h
+			}
+		}
+		return next != nil
+	})
+	if next == old && !strings.Contains(old.output(), "it does not confirm commits") {
+		s.Error("the standby has not taken over")
+	}
+	next.isIntact()
+	next.shell("INSERT INTO t (value) VALUES ('c')")
+	for _, h := range []*host{old, standby} {
+		h.receives("c")
+		h.isIntact()
+	}
+	s.restored().isIntact()
+	return next
+}
+
 func TestSecondWALDuringAnUpload(t *testing.T) {
 	s := onDirectory(t)
 	primary, standby := s.startPair()
 	primary.secondWALDuringUpload()
-	standby.answers("/primary", http.StatusOK, "").isIntact()
-	standby.has("a b ")
-	s.restored().isIntact()
+	if s.recoverSoundly(primary, standby) == standby {
+		standby.has("a b c ")
+	}
 }
 
 // The commit changes a page that the other program has moved into the file.
@@ -81,9 +106,8 @@ func TestCommitBesideASecondWAL(t *testing.T) {
 	s.check(old.QueryRowContext(t.Context(), "SELECT count(*) FROM t").Scan(new(int)))
 	primary.startSecondWAL("DELETE FROM other; PRAGMA wal_checkpoint")
 	_, _ = old.ExecContext(t.Context(), "INSERT INTO other VALUES (1)") // on a slow machine, holdfast has disconnected it
-	standby.answers("/primary", http.StatusOK, "").isIntact()
-	standby.has("a ")
-	s.restored().isIntact()
+	s.check(old.Close())
+	s.recoverSoundly(primary, standby).has("a c ")
 }
 
 // holdfast is too slow to take the WAL away, so a program commits to it on top of the other database.
@@ -95,9 +119,7 @@ func TestCommitToTheWALOfAReplacedFile(t *testing.T) {
 	s.check(os.Rename(other.db, primary.db))
 	primary.shell(growOther)
 	s.check(primary.cmd.Process.Signal(syscall.SIGCONT))
-	standby.answers("/primary", http.StatusOK, "").isIntact()
-	standby.has("a ")
-	s.restored().isIntact()
+	s.recoverSoundly(primary, standby).has("a c ")
 }
 
 // The connection has the pages of its commit in its cache, and its checkpoint writes the WAL's zeros to the file.
@@ -109,12 +131,7 @@ func TestCommitToAnEmptiedWAL(t *testing.T) {
 	s.check(old.QueryRowContext(t.Context(), "SELECT count(*) FROM t").Scan(new(int)))
 	s.check(os.Truncate(primary.db+"-wal", 0))
 	_, _ = old.ExecContext(t.Context(), "INSERT INTO t (value) VALUES ('b'); PRAGMA wal_checkpoint")
-	standby.answers("/primary", http.StatusOK, "").isIntact()
-	standby.has("a ")
-	s.restored().isIntact()
-	standby.insert("c")
-	primary.receives("c")
-	primary.isIntact()
+	s.recoverSoundly(primary, standby).has("a c ")
 }
 
 // `replicate` keeps running without its WAL. With this retention, Litestream takes its daily snapshot at the start of each minute.
