@@ -151,19 +151,22 @@ func (s *Service) runWorker(ctx context.Context, site backup.Site, commands io.R
 			_, _ = io.Copy(stdin, commands) // a worker that has ended shows in its output
 			_ = stdin.Close()
 		}()
-		for in, out := json.NewDecoder(stdout), json.NewEncoder(events); !last.isLast(); { // Wait would close stdout
-			last = event{}
-			if in.Decode(&last) != nil {
-				break
-			}
-			if !last.isLast() {
-				_ = out.Encode(last) // without the command, the worker's input ends too
-			}
-		}
+		last = relay(json.NewDecoder(stdout), json.NewEncoder(events)) // Wait would close stdout
 		return nil
 	})
 	if last.isLast() {
 		return last, nil
 	}
 	return last, cmp.Or(context.Cause(ctx), fmt.Errorf("the worker ended without a result: %w %s", exit, stderr.String()))
+}
+
+// relay returns the last event, or the zero value if the worker's output ends without one.
+func relay(from *json.Decoder, to *json.Encoder) event {
+	for {
+		var e event
+		if from.Decode(&e) != nil || e.isLast() {
+			return e
+		}
+		_ = to.Encode(e) // without the command, the worker's input ends too
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -41,7 +42,7 @@ func (r *Restore) install(ctx context.Context, sequences []sequence) (err error)
 	if model.Limit == 0 { // as an interrupted restore leaves it
 		model.Limit = r.then.Limit
 	}
-	statements := append(model.Properties, fmt.Sprintf("ALTER DATABASE %s CONNECTION LIMIT %d", staged, model.Limit))
+	statements := slices.Concat(model.Properties, []string{fmt.Sprintf("ALTER DATABASE %s CONNECTION LIMIT %d", staged, model.Limit)})
 	if r.replaces() {
 		reopen := fmt.Sprintf("ALTER DATABASE %s CONNECTION LIMIT %d", ident(r.request.Name), model.Limit)
 		defer func() {

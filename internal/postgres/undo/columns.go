@@ -100,7 +100,7 @@ func (u *Undo) stageRepair(ctx context.Context, r *repair, was details) error {
 		if err := c.admit(ctx, leaf); err != nil {
 			return err
 		}
-		if _, err := c.send(ctx, "SELECT "+textArray(append(namesIn(was, key), r.filled()...))+" FROM ONLY "+leaf.Name+" t", u.live.writer, r.temp()); err != nil {
+		if err := c.send(ctx, "SELECT "+textArray(append(namesIn(was, key), r.filled()...))+" FROM ONLY "+leaf.Name+" t", u.live.writer, r.temp()); err != nil {
 			return err
 		}
 	}

@@ -185,7 +185,7 @@ func (u *Undo) loadPlaces(ctx context.Context) error {
 }
 
 // send streams the result of a query on the copy into a table on the primary.
-func (c *openCopy) send(ctx context.Context, query string, to *pgx.Conn, table string) (rows int64, err error) {
+func (c *openCopy) send(ctx context.Context, query string, to *pgx.Conn, table string) error {
 	r, w := io.Pipe()
 	read := make(chan error, 1)
 	go func() {
@@ -194,12 +194,12 @@ func (c *openCopy) send(ctx context.Context, query string, to *pgx.Conn, table s
 		_ = w.CloseWithError(err)
 		read <- err
 	}()
-	tag, err := to.PgConn().CopyFrom(ctx, r, "COPY "+table+" FROM STDIN")
+	_, err := to.PgConn().CopyFrom(ctx, r, "COPY "+table+" FROM STDIN")
 	_ = r.Close()
 	if readErr := <-read; readErr != nil {
-		return 0, fmt.Errorf("read the copy: %w", readErr)
+		return fmt.Errorf("read the copy: %w", readErr)
 	}
-	return tag.RowsAffected(), err
+	return err
 }
 
 // draining discards what its reader no longer wants. A failed write would close the copy's session, which a retry needs.

@@ -24,6 +24,8 @@ type schemaDiff struct {
 	barred   map[int]bool
 	restored []dumptoc.Entry
 	repairs  map[int]*repair // by the table's entry
+
+	attachments []step // see postponeAttachment
 }
 
 const pgClass = 1259

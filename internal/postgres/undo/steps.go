@@ -3,6 +3,7 @@ package undo
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -64,6 +65,7 @@ func (u *Undo) planSteps(ctx context.Context, d *schemaDiff) error {
 	if err := u.planEntries(ctx, d, slices.Concat(constraints, last)); err != nil {
 		return err
 	}
+	u.steps = append(u.steps, d.attachments...)
 	for _, e := range d.restored {
 		if r := u.relationOf(e); r.Kind == "m" && r.Populated {
 			u.steps = append(u.steps, r.step("REFRESH MATERIALIZED VIEW "+r.Name))
@@ -159,9 +161,23 @@ func (u *Undo) planEntries(ctx context.Context, d *schemaDiff, entries []dumptoc
 		if err != nil {
 			return fmt.Errorf("read the definitions from the dump: %w", err)
 		}
+		for _, e := range run {
+			sql = u.postponeAttachment(d, u.relationOf(e), sql)
+		}
 		u.steps = append(u.steps, step{sql: sql, privileged: run[0].Privileged})
 	}
 	return nil
+}
+
+// postponeAttachment cuts the attachment to a present table out of a partition's definition, where
+// PostgreSQL 13 has it. It must follow the rows and indexes, so that it checks the one and adopts the other.
+func (u *Undo) postponeAttachment(d *schemaDiff, r relation, sql string) string {
+	if _, isPresent := u.live.catalog[r.Root]; !isPresent || !r.isTable() || pgsession.Major(u.live.admin) > 13 {
+		return sql
+	}
+	attachment := regexp.MustCompile(`(?m)^ALTER TABLE ONLY .* ATTACH PARTITION ` + regexp.QuoteMeta(r.Name) + ` .*;$`).FindString(sql)
+	d.attachments = append(d.attachments, r.step(attachment))
+	return strings.Replace(sql, attachment, "", 1)
 }
 
 // planRows fills the tables and columns that come back, and sets the sequences.
@@ -246,8 +262,7 @@ const helperSQL = `CREATE FUNCTION pg_temp.%[1]s() RETURNS void LANGUAGE plpgsql
 // run takes a step. A privileged one must be part of the same transaction, so it goes through a helper function.
 func (u *Undo) run(ctx context.Context, tx pgx.Tx, s step) error {
 	if s.target != "" {
-		_, err := u.copies[before].send(ctx, s.sql, tx.Conn(), s.target)
-		return err
+		return u.copies[before].send(ctx, s.sql, tx.Conn(), s.target)
 	}
 	if s.privileged {
 		u.helpers++

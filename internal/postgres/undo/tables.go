@@ -143,7 +143,7 @@ func (u *Undo) stageSide(ctx context.Context, m *merge, s side, columns []column
 		if err := c.admit(ctx, leaf); err != nil {
 			return err
 		}
-		if _, err := c.send(ctx, query, u.live.writer, m.temp("stage")); err != nil {
+		if err := c.send(ctx, query, u.live.writer, m.temp("stage")); err != nil {
 			return err
 		}
 	}

@@ -119,6 +119,8 @@ var parts = map[string]part{
 		{"files that users replace", in("e2e/sqlite", `RestartBesideANewConnection RestartAfterAnOverwrite BackupBesideANewerWAL EditedCopyAfterACleanStop StaleFile
 			RecentBackupAfterACrash CrashOfARestoredPrimary VacuumedCopyAfterACrashIsKept CrashesKeepUnreplicatedCommits DirectoryOutlivesItsState/just_before_a_restart
 			OnlyAChangedFileIsKeptAfterAHandover ReaderOfAStoppedPrimaryLeavesNoKeptFile BackupThatIsSetAsideIsTold MigrationDropsUnknownTables`)},
+		{"a broken WAL", in("e2e/sqlite", `SecondWALDuringAnUpload CommitBesideASecondWAL CommitToTheWALOfAReplacedFile CommitToAnEmptiedWAL NoSnapshotOfASecondWAL
+			RestartAfterASecondWAL ConnectionOutlivesItsWAL`)},
 		{"damage", in("e2e/sqlite", `DamageIsReportedAndRepaired/truncated_snapshot RestoreWorksAroundADamagedFile CorruptDatabaseIsNotHealthy
 			StandbyIsPromotedDespiteLostFiles PromoteStoppedAndDamagedStandby CaseLitestream1515StandbyAtGap StopAfterTheBucketWasEmptied`)},
 		{"hosted buckets", in("e2e/sqlite", `SingleHostRidesOutAStall StallPausesTheApplication DayOldBucket/file EmptiedPrefixWithVersions WritesToOneKeyAreSpaced S3Access
