@@ -30,6 +30,9 @@ func (o Options) loadConfig(ctx context.Context, options []func(*config.LoadOpti
 			return cfg, fmt.Errorf("read the S3 credentials file: %w", err)
 		}
 	}
+	if err := o.checkDefaultFiles(); err != nil {
+		return cfg, fmt.Errorf("load the S3 configuration: %w", err)
+	}
 	if cfg, err = config.LoadDefaultConfig(ctx, options...); err == nil {
 		return cfg, nil
 	}
@@ -42,6 +45,24 @@ func (o Options) loadConfig(ctx context.Context, options []func(*config.LoadOpti
 		return cfg, fmt.Errorf("cannot read the S3 credentials in %s: save it as UTF-8 without a byte order mark", o.CredentialsFile)
 	}
 	return cfg, errors.New("no S3 credentials: " + o.credentialsAdvice())
+}
+
+// checkDefaultFiles limits the size of the files that the SDK finds by itself, and reads whole.
+func (o Options) checkDefaultFiles() error {
+	env, _ := config.NewEnvConfig() // the SDK reports an invalid variable
+	files := []string{cmp.Or(env.SharedConfigFile, config.DefaultSharedConfigFilename())}
+	if o.CredentialsFile == "" {
+		files = append(files, cmp.Or(env.SharedCredentialsFile, config.DefaultSharedCredentialsFilename()), env.WebIdentityTokenFilePath)
+	}
+	if o.CAFile == "" {
+		files = append(files, env.CustomCABundle)
+	}
+	for _, file := range files {
+		if err := fileops.CheckLimit(file, fileops.SmallFileLimit); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // credentialsAdvice says where the key belongs. It quotes nothing from the file.

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // ErrDSN marks an error in what was given to connect with.
@@ -37,6 +39,9 @@ func parseDSN(dsn string, getenv func(string) string) (*pgx.ConnConfig, []string
 // warnings are for the user. No error shows a password.
 func ParseDSN(dsn, application string, getenv func(string) string) (cfg *pgx.ConnConfig, warnings []string, err error) {
 	dsn = expandName(dsn)
+	if err := fileops.CheckLimit(passfile(dsn, getenv), fileops.SmallFileLimit); err != nil {
+		return nil, nil, fmt.Errorf("%w: read the password file: %w", ErrDSN, err)
+	}
 	cfg, used, err := parseWithServices(dsn, getenv)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %s", ErrDSN, redact(err.Error(), dsn))
@@ -143,9 +148,8 @@ func withKey(dsn, key, value string) string {
 
 var passfileKey = regexp.MustCompile(`(?:^|[\s?&])passfile\s*=\s*(?:'([^']*)'|([^\s&]*))`)
 
-// loosePassfile is the password file in use when others may read it, which
-// makes psql ignore it; "" otherwise.
-func loosePassfile(dsn string, getenv func(string) string) string {
+// passfile returns the path of the password file in use.
+func passfile(dsn string, getenv func(string) string) string {
 	file := getenv("PGPASSFILE")
 	if file == "" {
 		if home, err := os.UserHomeDir(); err == nil {
@@ -155,6 +159,13 @@ func loosePassfile(dsn string, getenv func(string) string) string {
 	if m := passfileKey.FindStringSubmatch(dsn); m != nil {
 		file = m[1] + m[2]
 	}
+	return file
+}
+
+// loosePassfile is the password file in use when others may read it, which
+// makes psql ignore it; "" otherwise.
+func loosePassfile(dsn string, getenv func(string) string) string {
+	file := passfile(dsn, getenv)
 	st, err := os.Stat(file)
 	if err != nil || st.Mode().Perm()&0o077 == 0 {
 		return ""

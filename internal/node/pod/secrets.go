@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
@@ -66,7 +65,7 @@ func (p *platform) readApp() (databases.App, error) {
 	if p.InitSQL == "" {
 		return app, nil
 	}
-	text, err = os.ReadFile(p.InitSQL)
+	text, err = fileops.ReadLimited(p.InitSQL, fileops.SmallFileLimit) // a ConfigMap holds no more
 	if err == nil {
 		err = json.Unmarshal(text, &app.InitSQL)
 	}
@@ -80,7 +79,7 @@ var _ orchestrator.WithProxies = (*platform)(nil)
 
 // ProxyToken implements orchestrator.WithProxies. The kubelet keeps the file current, on tmpfs.
 func (p *platform) ProxyToken() string {
-	text, _ := os.ReadFile(filepath.Join(p.CADir, "proxy-token")) // an earlier chart has none
+	text, _ := fileops.ReadLimited(filepath.Join(p.CADir, "proxy-token"), fileops.SmallFileLimit) // an earlier chart has none
 	if token := strings.TrimSpace(string(text)); len(token) >= 16 {
 		return token
 	}
@@ -92,7 +91,7 @@ func (p *platform) reloadSecrets(ctx context.Context, agent orchestrator.Control
 	read := func() (all []byte) {
 		tls, archive := p.config.Postgres.TLS, p.config.Archive
 		for _, path := range []string{tls.Cert, tls.CA, archive.CredentialsFile, archive.CAFile} {
-			text, _ := os.ReadFile(path) // the reload reports errors
+			text, _ := fileops.ReadLimited(path, fileops.SmallFileLimit) // the reload reports errors
 			all = append(all, text...)
 		}
 		return all

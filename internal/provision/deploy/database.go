@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -17,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/apps"
 	"github.com/holdfast-db/holdfast/internal/sys/atomicfile"
+	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
 // apps reaches the node's Postgres through psql, which works with any release of holdfast on the host.
@@ -158,7 +158,7 @@ func (d *Deployment) isSavedPassword(ctx context.Context, login string) bool {
 func (d *Deployment) passwordFile(role string) string { return filepath.Join(d.Dir, role+".pgpass") }
 
 func (d *Deployment) savedPassword(role string) (string, error) {
-	data, err := os.ReadFile(d.passwordFile(role))
+	data, err := fileops.ReadLimited(d.passwordFile(role), fileops.SmallFileLimit)
 	if err != nil {
 		return "", err
 	}

@@ -70,6 +70,18 @@ func ReadLimited(path string, limit int64) ([]byte, error) {
 	return data, nil
 }
 
+// CheckLimit returns ErrTooLarge as ReadLimited would, for a file that a library will read. It leaves
+// any other fault to that library. It skips a pipe, which can be read only once.
+func CheckLimit(path string, limit int64) error {
+	if info, err := os.Stat(path); err != nil || info.Mode()&fs.ModeNamedPipe != 0 {
+		return nil //nolint:nilerr // the library reports or ignores it
+	}
+	if _, err := ReadLimited(path, limit); errors.Is(err, ErrTooLarge) {
+		return err
+	}
+	return nil
+}
+
 // WritePrivate writes and flushes a file in place, readable only by the agent.
 func WritePrivate(path string, data []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)

@@ -76,6 +76,9 @@ func Resolve(text string, getenv func(string) string) (info Info, inline bool, e
 			}
 		}
 	}
+	if err := fileops.CheckLimit(cmp.Or(params["passfile"], filepath.Join(getenv("HOME"), ".pgpass")), fileops.SmallFileLimit); err != nil {
+		return Info{}, inline, fmt.Errorf("read the password file: %w", err)
+	}
 	config, err := pgconn.ParseConfig(Format(params)) // reads the password file and checks the TLS files
 	if err != nil {
 		return Info{}, inline, cmp.Or(errors.Unwrap(err), err)
