@@ -23,6 +23,7 @@ contents:
   - {src: holdfast-node@.service, dst: /usr/lib/systemd/system/holdfast-node@.service}
   - {src: holdfast-sqlite@.service, dst: /usr/lib/systemd/system/holdfast-sqlite@.service}
   - {src: holdfast-proxy@.service, dst: /usr/lib/systemd/system/holdfast-proxy@.service}
+  - {src: holdfast-patch@.service, dst: /usr/lib/systemd/system/holdfast-patch@.service, packager: deb}
   - {src: holdfast.1.gz, dst: /usr/share/man/man1/holdfast.1.gz}
   - {src: completions/holdfast.bash, dst: /usr/share/bash-completion/completions/holdfast}
   - {src: completions/holdfast.fish, dst: /usr/share/fish/vendor_completions.d/holdfast.fish}

@@ -4,6 +4,7 @@ package packaging
 import (
 	_ "embed"
 	"slices"
+	"time"
 )
 
 // NodeUnit is the systemd unit holdfast-node@.service.
@@ -15,6 +16,21 @@ var NodeUnit string
 //
 //go:embed holdfast-proxy@.service
 var ProxyUnit string
+
+// PatchUnit is the systemd unit through which an agent runs apt.
+//
+//go:embed holdfast-patch@.service
+var PatchUnit string
+
+// PatchUnitName is the file name of PatchUnit.
+const PatchUnitName = "holdfast-patch@.service"
+
+// DeployHold is the file that `cluster deploy --upgrade` keeps touching on each host. No agent
+// installs a minor release for DeployHoldLasts after its time. Its content means nothing.
+const (
+	DeployHold      = "/run/holdfast-deploy.hold"
+	DeployHoldLasts = 4 * time.Minute
+)
 
 // Needrestart is a file for /etc/needrestart/conf.d that exempts holdfast's units.
 //

@@ -51,6 +51,11 @@ var (
 		Meaning: "Rows of that database are as they were earlier. The other databases have not changed.",
 		Action:  "Tell the users of that database, and empty the application's caches.",
 		Global:  true, AboutData: true})
+	PatchWaiting = Derived.define("patch-waiting", Warning, Definition{
+		Cause:   "A [minor release](cluster/upgrade.md#minor-releases-of-postgresql) of PostgreSQL has waited through a whole window, or has appeared while the window is off. Each release is reported once.",
+		Meaning: "The release may fix security holes, which stay open until it is installed.",
+		Action:  "Run `holdfast status`, which says why it waits. To install it now, run `holdfast cluster deploy --upgrade`.",
+		Global:  true})
 	DamageGone = Derived.define("damage-gone", Warning, Definition{
 		Cause:     "A member had a damaged page for under 30 seconds, which may be too short for `pages-damaged` to be reported. Check its disk.",
 		Meaning:   "The damage that was found is gone, but its cause may remain.",

@@ -27,7 +27,13 @@ var (
 		Cause:   "PostgreSQL's program was replaced under the running server, as by `apt upgrade`. Functions and triggers can fail in new sessions.",
 		Meaning: "Functions and triggers can fail in new sessions, and the new release's fixes are not in force.",
 		Action:  "Run `holdfast restart --rolling`.",
-		Delay:   15 * time.Minute})
+		Delay:   15 * time.Minute, CausedBy: []Kind{"patch-failed"}})
+	PatchFailed = Host.define("patch-failed", Warning, Definition{
+		Cause:    "A [minor release](cluster/upgrade.md#minor-releases-of-postgresql) of PostgreSQL did not install on this member, Postgres did not come back, or an extension does not load. It ends once the member runs the release and loads every extension.",
+		Meaning:  "No other member gets the release, and its fixes are not in force there.",
+		Action:   "Fix the cause that the text names. A standby tries again in the next window. To go on at once, run `holdfast cluster deploy --upgrade`.",
+		Single:   Advice{Meaning: "The release's fixes may not be in force.", Action: "Fix the cause that the text names, and run `holdfast cluster deploy --upgrade`."},
+		CausedBy: []Kind{"start-failed"}})
 	LimitsInherited = Host.define("limits-inherited", Warning, Definition{
 		Cause:   "The primary runs with a previous primary's higher `max_connections` or similar limit, which its next restart would lower.",
 		Meaning: "The next restart lowers a limit.",

@@ -61,6 +61,7 @@ func standard(path string) bool { return !strings.Contains(strings.SplitN(path, 
 var onlyStandard = map[string][]string{
 	"internal/proxy/protocol":     {"internal/cluster"},
 	"internal/cluster/pgsettings": {"internal/cluster"},
+	"internal/cluster/patching":   nil,
 	"internal/cluster/change":     {"internal/cluster"},
 	"internal/cluster":            {"internal/alarm"},
 	"internal/alarm":              nil,
@@ -142,7 +143,7 @@ func TestAPIHasOnlyTheArchivesTypes(t *testing.T) {
 
 // TestLayers: shared libraries know no job, and clients do not link the agent.
 func TestLayers(t *testing.T) {
-	runsAgent := []string{"internal/cli", "internal/provision/localcluster", "internal/node/maintenance", "internal/testutil"}
+	runsAgent := []string{"internal/cli", "internal/provision/localcluster", "internal/testutil"}
 	shared := []string{"internal/postgres", "internal/infra", "internal/text", "internal/sys"}
 	in := func(path string, dirs []string) bool {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return within(path, dir) })

@@ -13,6 +13,7 @@ import (
 
 	"github.com/goccy/go-yaml"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/patching"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 )
 
@@ -367,6 +368,9 @@ func (n *Node) validatePostgres() error {
 		return at("postgres.slot_cap", err)
 	case size < minSlotCap:
 		return at("postgres.slot_cap", fmt.Errorf("%s is too little WAL for a standby to catch up after a short outage; use at least 64MB", n.Postgres.SlotCap))
+	}
+	if _, set := n.Postgres.Settings[patching.Setting]; set {
+		return at(join("postgres.settings", patching.Setting), errors.New("the members share one window; remove this, and use `holdfast config set`"))
 	}
 	for i, l := range n.Postgres.HBA {
 		rule, _, _ := strings.Cut(l, "#")

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/postmaster"
 	"github.com/holdfast-db/holdfast/internal/node/membersync"
 	"github.com/holdfast-db/holdfast/internal/node/observe"
+	"github.com/holdfast-db/holdfast/internal/node/patcher"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/process"
 	"github.com/holdfast-db/holdfast/internal/node/recovery"
@@ -63,6 +64,7 @@ type agent struct {
 	rollback   *rollback.Runner
 	imports    *pgimport.Runner
 	collations *depcheck.Watcher
+	patcher    *patcher.Patcher // nil unless the server is a Debian package
 }
 
 // Run runs the agent until ctx ends. Postgres keeps running.
@@ -185,6 +187,9 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	a.Work.Go(func() { a.rollback.Run(ctx) })
 	a.Work.Go(func() { a.collations.Run(ctx) })
 	a.Work.Go(func() { a.admin.SwitchOverForDamage(ctx) })
+	if a.patcher != nil {
+		go a.patcher.Run(ctx) // the disk may hang
+	}
 	a.Work.Go(func() { a.reload.applyHeldRules(ctx); a.reload.watchNodeFile(ctx) })
 	a.Work.Go(func() { a.Platform().Run(ctx, ctl) })
 	return newEventLoop(a, ctl.roleWake).run(ctx, disk)

@@ -96,15 +96,16 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 func (a *agent) assembleOperations(progress *recovery.Progress) {
 	p, backups, hub := a.Process, a.archive.backups, a.proxies.hub
 	a.undo = a.newUndoService()
+	a.patcher = a.newPatcher()
 	a.collations = depcheck.New(p, a.obs, a.client, a.inst)
 	a.status = status.New(p, a.obs, a.store, a.client, a.inst, status.Sources{
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
-		Restored:       func() *api.RestoredCopy { return a.rollback.Restored() },
-		SwitchesOver:   func() bool { return a.admin.WillSwitchOverForDamage() },
-		Undone:         a.undo.Last,
-		PostgresUpdate: a.host.updates.Waiting,
+		Restored:     func() *api.RestoredCopy { return a.rollback.Restored() },
+		SwitchesOver: func() bool { return a.admin.WillSwitchOverForDamage() },
+		Undone:       a.undo.Last,
+		Packages:     a.patcher.Report,
 	})
 	a.reload.notify = a.status.Notifications
 	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })

@@ -26,8 +26,6 @@ type hostServices struct {
 	certs *certwatch.Watcher
 	disks *diskusage.Monitor
 	hook  *rolehook.Runner
-
-	updates aptguard.Updates
 }
 
 func newHostServices(p *process.Process, identity *pki.LiveIdentity, inst *instance.Instance) *hostServices {
@@ -39,17 +37,16 @@ func (h *hostServices) run(ctx context.Context) {
 	h.Work.Go(func() { h.hook.Run(ctx) })
 	go h.disks.Run(ctx)
 	go setaside.Watch(ctx, h.Process)
-	go h.protectPackages(ctx)
+	go h.protectPackages()
 }
 
-func (h *hostServices) protectPackages(ctx context.Context) {
+func (h *hostServices) protectPackages() {
 	if os.Geteuid() != 0 || h.Member.Witness || !aptguard.Applies(h.Config.Identity, h.Options.BinDir) {
 		return
 	}
 	if err := aptguard.Protect("/"); err != nil {
 		h.Log.Warn("cannot protect PostgreSQL from apt autoremove and unattended upgrades; see docs/reference/cluster.md", "error", err)
 	}
-	h.updates.Watch(ctx, "/", h.Options.BinDir, h.Log)
 }
 
 // reload changes nothing if it returns an error.

@@ -19,8 +19,8 @@ import (
 
 type clusterDeploy struct {
 	deploy.Options
-	notify         string
-	dryRun, asJSON bool
+	notify string
+	asJSON bool
 }
 
 func newClusterDeployCmd(env command.Env) *cobra.Command {
@@ -33,7 +33,8 @@ func newClusterDeployCmd(env command.Env) *cobra.Command {
 			"It needs root or sudo without a password. DIR remembers the ssh options and the proxies' hosts.\n\n" +
 			"All hosts are checked before any is changed. Running it again adds what is missing. It leaves out\n" +
 			"members that are down. Only flags change a running member. A new one gets the running members'\n" +
-			"retention, bucket key and notifications, whatever DIR says.\n\n" +
+			"retention, bucket key and notifications, whatever DIR says. It also lets the agents install\n" +
+			"PostgreSQL's minor releases, in the nightly window of the setting holdfast.patch_window.\n\n" +
 			"With --upgrade, it installs this holdfast and the current minor release of PostgreSQL on one member\n" +
 			"at a time, the primary last, and then restarts the proxies. After a fault, run it again to continue.",
 		Example: "  holdfast cluster deploy orders --ssh-user root --proxy web1 --containers\n  holdfast cluster deploy orders --keep-for 30d --bucket-key new-credentials\n  holdfast cluster deploy orders --upgrade --reboot",
@@ -68,7 +69,7 @@ func newClusterDeployCmd(env command.Env) *cobra.Command {
 	f.BoolVar(&o.Containers, "containers", false, "with --proxy: also serve the host's Docker containers")
 	f.StringArrayVar(&o.ForgetProxies, "forget-proxy", nil, "stop managing the proxy on this `HOST`; it keeps running")
 	f.DurationVar(&o.Timeout, "timeout", 10*time.Minute, "how long to wait for the cluster after starting it, and after each step of an upgrade")
-	f.BoolVar(&o.dryRun, "dry-run", false, "check the hosts and the archive, and only list the changes")
+	f.BoolVar(&o.DryRun, "dry-run", false, "check the hosts and the archive, and only list the changes")
 	f.BoolVar(&o.asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -126,13 +127,14 @@ func (o clusterDeploy) run(ctx context.Context, env command.Env) (err error) {
 	if err != nil {
 		return err
 	}
+	defer d.Close(ctx)
 	o.Progress("checking the hosts")
 	plan, err := d.Check(ctx)
 	report := DeployReport{Changes: append([]string{}, plan...)}
-	if err == nil && o.dryRun {
+	if err == nil && o.DryRun {
 		err = d.CheckArchives(ctx)
 	}
-	if err == nil && !o.dryRun {
+	if err == nil && !o.DryRun {
 		if err = d.Apply(ctx); err == nil {
 			ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %s", o.Timeout))
 			defer cancel()
@@ -153,7 +155,7 @@ func (o clusterDeploy) run(ctx context.Context, env command.Env) (err error) {
 	case o.asJSON:
 		return command.PrintJSON(env.Stdout, report)
 	}
-	_, err = fmt.Fprint(env.Stdout, report.text(o.dryRun))
+	_, err = fmt.Fprint(env.Stdout, report.text(o.DryRun))
 	return err
 }
 
@@ -177,6 +179,9 @@ func (r DeployReport) text(dryRun bool) string {
 	}
 	if r.Archive != "" {
 		text += "Backups are in " + r.Archive + ".\n"
+	}
+	if r.Patching != "" {
+		text += r.Patching + "\n"
 	}
 	if !r.Notifies {
 		text += "Nobody is told of alarms. Unless you scrape the metrics, add --notify FILE; see docs/notifications.md.\n"

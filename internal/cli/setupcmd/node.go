@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
+	"github.com/holdfast-db/holdfast/internal/node/aptguard"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
 	"github.com/holdfast-db/holdfast/internal/node/maintenance"
 	"github.com/holdfast-db/holdfast/internal/node/orchestrator"
@@ -54,7 +55,7 @@ func newNodeCmd(env command.Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml (default: $HOLDFAST_CONFIG)")
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and this host, then exit without changes")
 	cmd.Flags().BoolVar(&debug, "debug", false, "enable debug logging")
-	cmd.AddCommand(newNodeStopCmd(env), newNodePodCmd(env), newNodeCheckArchivesCmd(env))
+	cmd.AddCommand(newNodeStopCmd(env), newNodePodCmd(env), newNodeCheckArchivesCmd(env), newNodePatchCmd(env))
 	return cmd
 }
 
@@ -78,6 +79,17 @@ func newNodeCheckArchivesCmd(env command.Env) *cobra.Command {
 	cmd.Flags().StringVar(&file, "config", "", "path to node.yaml")
 	cmd.Flags().BoolVar(&write, "write", false, "write, read and delete an object, to try a new key")
 	return cmd
+}
+
+// newNodePatchCmd is for the unit holdfast-patch@.service.
+func newNodePatchCmd(env command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "patch JOB", Short: "Refresh apt's lists, or install a version of PostgreSQL's packages", Hidden: true,
+		Args: command.WantArgs(1, 1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return aptguard.RunJob(cmd.Context(), args[0], env.Stderr)
+		},
+	}
 }
 
 // nodeOptions checks what the configuration alone cannot say.

@@ -85,5 +85,5 @@ func runPod(ctx context.Context, env command.Env, o pod.Options) error {
 	if err != nil {
 		return err
 	}
-	return command.InfraError(maintenance.StopNode(context.WithoutCancel(ctx), stop, env.Stdout))
+	return command.InfraError(maintenance.StopNode(context.WithoutCancel(ctx), stop, node.ArchiveAfterStop, env.Stdout))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/command"
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/config"
+	"github.com/holdfast-db/holdfast/internal/node"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/guard"
@@ -114,7 +115,7 @@ func newNodeStopCmd(env command.Env) *cobra.Command {
 			}
 			roster, _ := membership.Load(o.Config) // usable after an error
 			unannounced := len(roster.Members()) > 1 && !admin.AgentRuns(cmd.Context(), o.Config.Run) && maintenance.PostgresRuns(o.Config)
-			if err := maintenance.StopNode(cmd.Context(), o, env.Stdout); err != nil {
+			if err := maintenance.StopNode(cmd.Context(), o, node.ArchiveAfterStop, env.Stdout); err != nil {
 				return command.InfraError(err)
 			}
 			if unannounced {

@@ -196,7 +196,7 @@ func statusNotes(s api.Status) []string {
 			lines = slices.DeleteFunc(lines, func(l string) bool { return l == m.Node+": "+text })
 		}
 	}
-	lines = slices.Concat(lines, faults.PlanNotes(s), api.RestoredCopyNotes(s))
+	lines = slices.Concat(lines, faults.PlanNotes(s), api.RestoredCopyNotes(s), api.PatchNotes(s))
 	var notes settingsNotes
 	for _, m := range s.Members {
 		notes.add(m.Node, m.SettingsStatus)

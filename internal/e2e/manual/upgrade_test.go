@@ -14,6 +14,8 @@ const postmaster = "head -n 1 " + dataDir + "/postmaster.pid"
 func TestUpgradePage(t *testing.T) {
 	s, page := newSite(t), manualtest.Read(t, "cluster/upgrade.md")
 	hosts := s.deploy("", "")
+	hosts[0].run(page.Span("holdfast config set holdfast.patch_window=22:00-23:30"))
+	hosts[0].run(page.Span("holdfast config set holdfast.patch_window=off"))
 	for _, h := range hosts {
 		h.AddSuite(t, "security")
 	}

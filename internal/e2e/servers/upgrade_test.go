@@ -99,6 +99,7 @@ func TestMinorReleaseInTheDefaultMode(t *testing.T) {
 	must(t, web.SSH.Upload(t.Context(), "../../../packaging/holdfast-proxy@.service", "/etc/systemd/system/holdfast-proxy@.service", 0o644))
 	startProxy(t, a, web)
 	load := startLoad(t, web, before)
+	a.Shell(t, "holdfast config set holdfast.patch_window=off")
 	for _, m := range members {
 		m.AddSuite(t, "security")
 	}

@@ -32,10 +32,10 @@ done`, packages...)
 
 const installLock = "/run/holdfast-install.lock"
 
-// aptScript begins each use of apt. Its install makes two temporary changes, so that the packages create
+// AptScript begins each use of apt. Its install makes two temporary changes, so that the packages create
 // no cluster and start no service. It ignores a dropped connection, because an interrupted dpkg needs
 // manual repair.
-const aptScript = `trap '' HUP PIPE
+const AptScript = `trap '' HUP PIPE
 trap 'exit 1' INT TERM
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 exec 9>` + installLock + `
@@ -60,12 +60,16 @@ update() {
 	done
 }
 
-install() {
+forbid_services() {
 	if [ -e "$policy" ]; then mv "$policy" "$policy.holdfast"; fi
 	printf '#!/bin/sh\n# holdfast-install\nexit 101\n' >"$policy"
 	chmod 755 "$policy"
 	mkdir -p "${conf%/*}"
 	echo 'create_main_cluster = false' >"$conf"
+}
+
+install() {
+	forbid_services
 	apt install "$@"
 	restore
 	sync -f /usr /etc /var/lib
@@ -75,7 +79,7 @@ install() {
 // installScript replaces the metapackage with its server, because it would later bring in newer major
 // versions. Beside the distribution's server it prefers the distribution's extensions, because PGDG's may
 // need PGDG's build.
-const installScript = aptScript + `update
+const installScript = AptScript + `update
 for p; do
 	shift
 	case $p in
@@ -128,7 +132,7 @@ func (h Host) Install(ctx context.Context, packages ...string) error {
 
 // InstallFile installs a .deb that is on the server, whatever version it has now. It starts or restarts no service.
 func (h Host) InstallFile(ctx context.Context, path string) error {
-	if _, err := h.Script(ctx, aptScript+`install --reinstall --allow-downgrades -- "$1"`, path); err != nil {
+	if _, err := h.Script(ctx, AptScript+`install --reinstall --allow-downgrades -- "$1"`, path); err != nil {
 		return fmt.Errorf("install %s: %w", path, err)
 	}
 	return nil
@@ -140,7 +144,7 @@ type Update struct {
 	Doubt   string // apt's complaint about a source that it could not read
 }
 
-const updateScript = aptScript + `update
+const updateScript = AptScript + `update
 grep -E '^(E:|W: Failed)' "$log" | sed -n '1s/^/doubt /p'
 apt --simulate --only-upgrade install -- "$1"
 sed -n "s/^Inst $1 \[[^]]*\] (\([^ ]*\).*/version \1/p" "$log"`
@@ -164,7 +168,7 @@ func (h Host) FindUpdate(ctx context.Context, name string) (u Update, err error)
 
 // Upgrade upgrades those of the packages that are installed, to what FindUpdate has found. It starts or restarts no service.
 func (h Host) Upgrade(ctx context.Context, packages ...string) error {
-	if _, err := h.Script(ctx, aptScript+`install --only-upgrade -- "$@"`, packages...); err != nil {
+	if _, err := h.Script(ctx, AptScript+`install --only-upgrade -- "$@"`, packages...); err != nil {
 		return fmt.Errorf("upgrade %s: %w", strings.Join(packages, ", "), err)
 	}
 	return nil

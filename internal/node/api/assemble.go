@@ -84,7 +84,6 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 	s.warnOfOldAgents()
 	s.describeRules(answers)
 	s.describeEdits(answers)
-	s.describeUpdates(answers)
 	s.describeNotifications(answers)
 	s.Failovers = MergeFailovers(answers)
 	for i, f := range s.Failovers {

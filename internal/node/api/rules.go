@@ -64,24 +64,6 @@ func (s *Status) describeEdits(answers []*Local) {
 	}
 }
 
-// describeUpdates names the minor releases that wait, because unattended upgrades leave them out.
-func (s *Status) describeUpdates(answers []*Local) {
-	var versions []string
-	members := map[string][]string{}
-	for _, l := range answers {
-		if l == nil || l.PostgresUpdate == "" {
-			continue
-		}
-		if members[l.PostgresUpdate] == nil {
-			versions = append(versions, l.PostgresUpdate)
-		}
-		members[l.PostgresUpdate] = append(members[l.PostgresUpdate], string(l.Node))
-	}
-	for _, v := range versions {
-		s.Warnings = append(s.Warnings, "PostgreSQL "+v+" waits on "+strings.Join(members[v], ", ")+", and may fix security holes: install it with `holdfast cluster deploy --upgrade`")
-	}
-}
-
 // ReloadAdvice describes a PendingReload that is not empty.
 func (s Status) ReloadAdvice() string {
 	return "node.yaml on " + strings.Join(s.PendingReload, ", ") + " has changes that are not in force: run `holdfast config reload` there"

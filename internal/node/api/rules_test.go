@@ -38,7 +38,7 @@ func TestOrderOfRules(t *testing.T) {
 
 func TestWaitingMinorRelease(t *testing.T) {
 	var s Status
-	s.describeUpdates([]*Local{{Node: "a", PostgresUpdate: "17.10-1"}, nil, {Node: "b"}, {Node: "c", PostgresUpdate: "17.10-1"}})
+	s.describeOlderUpdates([]*Local{{Node: "a", PostgresUpdate: "17.10-1"}, nil, {Node: "b"}, {Node: "c", PostgresUpdate: "17.10-1"}})
 	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "17.10-1 waits on a, c") || !strings.Contains(s.Warnings[0], "deploy --upgrade") {
 		t.Errorf("the warnings are %q", s.Warnings)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/patching"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
 	"github.com/holdfast-db/holdfast/internal/postgres/collation"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
@@ -53,7 +54,7 @@ type Local struct {
 
 	PendingReload       bool     `json:"pending_reload,omitempty"`        // its node.yaml has valid settings or rules that are not in force
 	PendingAgentRestart []string `json:"pending_agent_restart,omitempty"` // changed keys that a reload does not apply
-	PostgresUpdate      string   `json:"postgres_update,omitempty"`       // a newer version of the server's package that its apt knows
+	PostgresUpdate      string   `json:"postgres_update,omitempty"`       // a newer version of the server's package that its apt knows, for agents of 1.1
 
 	Restored *RestoredCopy `json:"restored_copy,omitempty"` // for a rollback; read after ClusterState
 	Undone   *Undone       `json:"undone,omitempty"`        // the latest for which it held the copy
@@ -82,6 +83,8 @@ type MemberReport struct {
 	Disks        []Volume      `json:"disks,omitempty"`
 	Certificates []Certificate `json:"certificates,omitempty"`
 	Pages        *PageStatus   `json:"pages,omitempty"` // absent for a witness, and for an agent without the page check
+
+	Packages *patching.Report `json:"packages,omitempty"` // absent unless its server is a Debian package
 }
 
 // Failure is the last attempt to copy or to rewind a data directory, where that
@@ -180,6 +183,8 @@ type Status struct {
 	Upgrade *Upgrade         `json:"upgrade,omitempty"`
 
 	Rollback *Rollback `json:"rollback,omitempty"`
+
+	Patching *patching.Decision `json:"patching,omitempty"` // absent unless a member reports its Packages
 
 	Archive  ArchiveStatus   `json:"archive,omitzero"`
 	Backups  *BackupOverview `json:"backup_overview,omitempty"` // absent unless the primary answers

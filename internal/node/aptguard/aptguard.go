@@ -1,4 +1,5 @@
-// Package aptguard keeps ordinary package work on Debian and Ubuntu from harming a member.
+// Package aptguard keeps ordinary package work on Debian and Ubuntu from harming a member,
+// and runs apt for the agent.
 // postgresql-common protects only the clusters that are registered with it, and the agent's is not.
 package aptguard
 
@@ -22,7 +23,7 @@ var files = []struct{ needs, path, text string }{
 APT::NeverAutoRemove { "^postgresql.*-[0-9]+"; };
 `},
 	{"etc/apt/apt.conf.d", "etc/apt/apt.conf.d/52unattended-upgrades-holdfast", `// Written by holdfast. Without it, unattended upgrades would replace PostgreSQL under the running
-// server. "holdfast status" says when a minor release waits for "holdfast cluster deploy --upgrade".
+// server. holdfast installs minor releases itself, and "holdfast status" says when one waits.
 // To turn this off, empty the file.
 Unattended-Upgrade::Package-Blacklist { "postgresql-[0-9]+$"; };
 `},

@@ -2,56 +2,80 @@ package aptguard
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
-	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
 const (
-	updateInterval = 5 * time.Second // between looks at the times of apt's files
-	updateTimeout  = time.Minute
+	queryTimeout = time.Minute
 
-	dpkgStatus = "var/lib/dpkg/status"
-	aptLists   = "var/lib/apt/lists"
+	dpkgDir     = "var/lib/dpkg"
+	dpkgStatus  = dpkgDir + "/status"
+	dpkgJournal = dpkgDir + "/updates"
+	aptLists    = "var/lib/apt/lists"
+	aptPins     = "etc/apt/preferences.d"
 )
 
-// Updates follows the minor release that unattended upgrades leave out. It reads the lists that
-// apt already has, and contacts no mirror.
-type Updates struct{ waiting atomic.Pointer[string] }
+// Server is what apt and dpkg know of the server's package. It is zero if that is not installed.
+type Server struct {
+	Installed  string
+	Offered    string // apt's candidate, which follows its pins
+	Incomplete bool   // dpkg has not finished with it or with the client
+	Held       bool   // by `apt-mark hold`, it or the client
 
-// Waiting returns the version of the server's package that apt would upgrade to, or "". It never waits for I/O.
-func (u *Updates) Waiting() string {
-	if version := u.waiting.Load(); version != nil {
-		return *version
-	}
-	return ""
+	PackagesChanged time.Time // when dpkg last changed any package
 }
 
-// Watch asks apt whenever its lists or the installed packages have changed, until ctx ends.
-// binDir is one for which Applies holds.
-func (u *Updates) Watch(ctx context.Context, root, binDir string, log *slog.Logger) {
+// Packages reads the lists that apt already has, and contacts no mirror. It is not safe for concurrent use.
+type Packages struct {
+	root, major string
+	seen        [4]time.Time // of the files from which server was read
+	server      Server
+}
+
+// NewPackages takes a binDir for which Applies holds.
+func NewPackages(root, binDir string) *Packages {
 	major, _, _ := strings.Cut(strings.TrimPrefix(binDir, debianServers), "/")
-	for seen := [2]time.Time{}; ctx.Err() == nil; pulse.Sleep(ctx, updateInterval) {
-		now := [2]time.Time{changedAt(filepath.Join(root, dpkgStatus)), changedAt(filepath.Join(root, aptLists))}
-		if now == seen {
-			continue
-		}
-		seen = now
-		version, err := findUpdate(ctx, root, "postgresql-"+major)
-		if err != nil {
-			log.Debug("cannot look for a minor release of PostgreSQL", "error", err)
-			continue
-		}
-		u.waiting.Store(&version)
+	return &Packages{root: root, major: major}
+}
+
+// Server asks apt only if its lists or the installed packages have changed.
+func (p *Packages) Server(ctx context.Context) (Server, error) {
+	var now [4]time.Time
+	for i, name := range []string{dpkgStatus, dpkgJournal, aptLists, aptPins} {
+		now[i] = changedAt(filepath.Join(p.root, name))
 	}
+	if now == p.seen {
+		return p.server, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	s := Server{PackagesChanged: now[0]}
+	if err := p.readVersions(ctx, &s); err != nil {
+		return Server{}, err
+	}
+	if s.Installed == "" {
+		s = Server{}
+	} else if err := p.readStates(ctx, &s); err != nil {
+		return Server{}, err
+	}
+	p.seen, p.server = now, s
+	return s, nil
+}
+
+// CheckVersion refuses to install a version that is not of the server's major version.
+func (p *Packages) CheckVersion(version string) error {
+	if match := versionForm.FindStringSubmatch(version); match == nil || match[1] != p.major {
+		return fmt.Errorf("%.80q is no minor release of PostgreSQL %s", version, p.major)
+	}
+	return nil
 }
 
 func changedAt(path string) time.Time {
@@ -62,28 +86,46 @@ func changedAt(path string) time.Time {
 	return info.ModTime()
 }
 
-// findUpdate returns "" if the package is current or not installed.
-func findUpdate(ctx context.Context, root, name string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
-	defer cancel()
-	var out strings.Builder
-	cmd := exec.CommandContext(ctx, "apt-cache", "-o", "Dir="+root, "-o", "Dir::State::status="+filepath.Join(root, dpkgStatus), "policy", "^"+name+"$")
-	cmd.Env, cmd.Stdout = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}, &out
-	err := priority.Start(cmd)
-	if err == nil {
-		err = cmd.Wait()
-	}
+func (p *Packages) readVersions(ctx context.Context, s *Server) error {
+	out, err := query(ctx, "apt-cache", "-o", "Dir="+p.root, "-o", "Dir::State::status="+filepath.Join(p.root, dpkgStatus), "policy", "^postgresql-"+p.major+"$")
 	if err != nil {
-		return "", fmt.Errorf("run apt-cache policy: %w", err)
+		return fmt.Errorf("run apt-cache policy: %w", err)
 	}
 	versions := map[string]string{}
-	for line := range strings.Lines(out.String()) {
+	for line := range strings.Lines(out) {
 		if key, value, _ := strings.Cut(strings.TrimSpace(line), ": "); value != "(none)" {
 			versions[key] = value
 		}
 	}
-	if installed := versions["Installed"]; installed == "" || installed == versions["Candidate"] {
-		return "", nil
+	s.Installed, s.Offered = versions["Installed"], versions["Candidate"]
+	if s.Offered == "" { // a pin forbids every version
+		s.Offered = s.Installed
 	}
-	return versions["Candidate"], nil
+	return nil
+}
+
+func (p *Packages) readStates(ctx context.Context, s *Server) error {
+	out, err := query(ctx, "dpkg-query", "--admindir", filepath.Join(p.root, dpkgDir), "-W", "-f", `${Status}\n`, "postgresql-"+p.major, "postgresql-client-"+p.major)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 { // the client is not installed
+		err = nil
+	}
+	if err != nil {
+		return fmt.Errorf("run dpkg-query: %w", err)
+	}
+	for line := range strings.Lines(out) { // such as "install ok installed"
+		s.Held = s.Held || strings.HasPrefix(line, "hold ")
+		s.Incomplete = s.Incomplete || strings.Contains(line, " half-") || strings.Contains(line, " unpacked") || strings.Contains(line, " reinstreq")
+	}
+	return nil
+}
+
+func query(ctx context.Context, program string, args ...string) (string, error) {
+	var out strings.Builder
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env, cmd.Stdout = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}, &out
+	if err := priority.Start(cmd); err != nil {
+		return "", err
+	}
+	err := cmd.Wait()
+	return out.String(), err
 }

@@ -1,18 +1,13 @@
 package aptguard
 
 import (
-	"context"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // aptRoot is a directory in which the real apt finds these versions of postgresql-17.
@@ -42,21 +37,16 @@ func aptRoot(t *testing.T, installed, available string) string {
 	return root
 }
 
-func TestWatchFindsAMinorRelease(t *testing.T) {
+func TestServerFindsAMinorRelease(t *testing.T) {
 	for _, c := range []struct{ installed, available, want string }{
 		{"17.5-1", "17.10-0+deb13u1", "17.10-0+deb13u1"},
-		{"17.10-1", "17.10-1", ""},
-		{"17.10-1", "17.5-1", ""},
+		{"17.10-1", "17.10-1", "17.10-1"},
+		{"17.10-1", "17.5-1", "17.10-1"},
 		{"", "17.10-1", ""},
 	} {
-		root := aptRoot(t, c.installed, c.available)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		var u Updates
-		go u.Watch(ctx, root, "/usr/lib/postgresql/17/bin", slog.New(slog.DiscardHandler))
-		err := wait.Until(ctx, 10*time.Millisecond, func() bool { return u.waiting.Load() != nil })
-		cancel()
-		if err != nil || u.Waiting() != c.want {
-			t.Errorf("%+v: got %q, %v", c, u.Waiting(), err)
+		got, err := NewPackages(aptRoot(t, c.installed, c.available), "/usr/lib/postgresql/17/bin").Server(t.Context())
+		if err != nil || got.Installed != c.installed || got.Offered != c.want || got.Incomplete || got.Held {
+			t.Errorf("%+v: got %+v, %v", c, got, err)
 		}
 	}
 }
@@ -80,6 +70,25 @@ func TestUnattendedUpgradesLeaveTheServerOut(t *testing.T) {
 	for name, want := range map[string]bool{"postgresql-17": true, "linux-image": true, "postgresql-17-pgvector": false, "postgresql-common": false, "libpq5": false} {
 		if held.MatchString(name) != want {
 			t.Errorf("%s: want held to be %t with %s", name, want, held)
+		}
+	}
+}
+
+func TestServerFollowsDpkg(t *testing.T) {
+	root := aptRoot(t, "17.5-1", "17.10-1")
+	for status, want := range map[string]Server{
+		"hold ok installed":                {Held: true},
+		"install ok half-configured":       {Incomplete: true},
+		"install ok unpacked":              {Incomplete: true},
+		"install reinstreq half-installed": {Incomplete: true},
+	} {
+		text := "Package: postgresql-17\nVersion: 17.5-1\nArchitecture: all\nStatus: " + status + "\n"
+		if err := os.WriteFile(filepath.Join(root, dpkgStatus), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		got, err := NewPackages(root, "/usr/lib/postgresql/17/bin").Server(t.Context())
+		if err != nil || got.Held != want.Held || got.Incomplete != want.Incomplete || got.Offered != "17.10-1" {
+			t.Errorf("%s: got %+v, %v", status, got, err)
 		}
 	}
 }

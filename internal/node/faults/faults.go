@@ -209,12 +209,30 @@ func Observe(s api.Status, answers []*api.Local, past Past, now time.Time) notif
 			o.Faults = append(o.Faults, undone(*l.Undone))
 		}
 	}
+	if isPatchDue(s, now) {
+		o.Faults = append(o.Faults, patchWaiting(s))
+	}
 	for _, m := range s.Members {
 		if p := m.Pages; p != nil && !p.Damaged() && now.Sub(p.Latest.Found) < eventAge && p.Doubt.Until.Sub(p.Latest.Found) < briefDamage {
 			o.Faults = append(o.Faults, damageGone(m.Node, p.Latest))
 		}
 	}
 	return o
+}
+
+// isPatchDue reports whether a minor release has just become overdue. A rollout that has failed has an alarm instead.
+func isPatchDue(s api.Status, now time.Time) bool {
+	d := s.Patching
+	if d == nil || len(d.Pending) == 0 || now.Before(d.Due) || now.Sub(d.Due) >= eventAge {
+		return false
+	}
+	return !slices.ContainsFunc(s.Members, func(m api.Member) bool { return m.Packages != nil && (m.Packages.Failed != "" || m.Packages.Working) })
+}
+
+func patchWaiting(s api.Status) notify.Fault {
+	f := newFault(alarm.PatchWaiting, "", "", s.WaitingRelease()+", because "+cmp.Or(s.PatchObstacle(), "the window has closed before their turn"))
+	f.Key, f.Event = fmt.Sprintf("%s/%s", alarm.PatchWaiting, s.Patching.Version), true
+	return f
 }
 
 func rolledBack(b *api.Rollback) notify.Fault {

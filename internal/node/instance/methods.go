@@ -71,6 +71,7 @@ func (i *Instance) TrySettings(ctx context.Context, next cluster.Settings) (prob
 }
 func (i *Instance) ClusterSettings() cluster.Settings     { return i.settings.ClusterSettings() }
 func (i *Instance) SetClusterSettings(s cluster.Settings) { i.settings.SetClusterSettings(s) }
+func (i *Instance) ServerReplaced() bool                  { return i.settings.ServerReplaced() }
 func (i *Instance) SettingsStatus() api.SettingsStatus    { return i.settings.SettingsStatus() }
 func (i *Instance) ReportSettings(ctx context.Context, revision uint64) (api.SettingsReport, error) {
 	return i.settings.ReportSettings(ctx, revision)
@@ -179,6 +180,9 @@ func (i *Instance) EndSessions(ctx context.Context, role string) (ended int, kno
 }
 func (i *Instance) Dependencies(ctx context.Context) (all databases.Dependencies, err error) {
 	return i.databases.Dependencies(ctx)
+}
+func (i *Instance) LoadExtensions(ctx context.Context) (problem string, err error) {
+	return i.databases.LoadExtensions(ctx)
 }
 func (i *Instance) ReportDependencies(problem string, incompatible bool) {
 	i.checker.ReportDependencies(problem, incompatible)

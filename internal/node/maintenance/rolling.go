@@ -19,11 +19,12 @@ import (
 // RollingRestart restarts Postgres on one member at a time. The primary goes last: standbys
 // must get raised limits and new versions first, and a failure there costs no writes.
 type RollingRestart struct {
-	Agent       admin.Client
-	PendingOnly bool          // skip members without a pending restart
-	Only        string        // if set, the one member to restart
-	Timeout     time.Duration // for each member to come back
-	Progress    io.Writer
+	Agent        admin.Client
+	PendingOnly  bool          // skip members without a pending restart
+	Only         string        // if set, the one member to restart
+	StandbysOnly bool          // fail where the member to restart has become the primary
+	Timeout      time.Duration // for each member to come back
+	Progress     io.Writer
 	// BeforeSwitchover, if set, runs before anything restarts if the plan ends in a switchover.
 	// Its error cancels the restart.
 	BeforeSwitchover func(context.Context, api.Status) error
@@ -146,6 +147,8 @@ func (r RollingRestart) restart(ctx context.Context, m api.MemberReply) (api.Sta
 	case m.Node != s.Primary:
 		r.say("Restarting %s.", m.Node)
 		_, err = r.Agent.OnMember(ctx, m.Node, api.OpRestartStandby)
+	case r.StandbysOnly:
+		err = fmt.Errorf("%s has become the primary", m.Node)
 	case reason != "":
 		r.say("Restarting primary %s in place, because %s.", m.Node, reason)
 		err = r.restartInPlace(ctx, s)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
-	"github.com/holdfast-db/holdfast/internal/node"
+	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -38,9 +38,12 @@ const (
 // costWithin is part of handOverWithin.
 const costWithin = 5 * time.Second
 
+// ArchiveFunc uploads the WAL that a stopped server has left. last is the status before the stop.
+type ArchiveFunc func(ctx context.Context, c *config.Node, last api.Status, self api.Member) error
+
 // StopNode prepares this host for a shutdown: it switches over if it can, then stops the agent
 // and Postgres. The agent goes first, because it would restart Postgres.
-func StopNode(ctx context.Context, o process.Options, progress io.Writer) error {
+func StopNode(ctx context.Context, o process.Options, archive ArchiveFunc, progress io.Writer) error {
 	if _, err := os.Stat(o.Config.Run); errors.Is(err, fs.ErrNotExist) {
 		if PostgresRuns(o.Config) {
 			return o.Config.At("run", fmt.Errorf("%s does not exist, but Postgres runs in %s: if you have changed this path, change it back until the node is stopped", o.Config.Run, o.Config.Postgres.Data))
@@ -82,7 +85,7 @@ func StopNode(ctx context.Context, o process.Options, progress io.Writer) error 
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveWithin)
 	defer cancel()
-	if err := node.ArchiveAfterStop(ctx, o.Config, last, member(last, o.Config.Node)); err != nil {
+	if err := archive(ctx, o.Config, last, member(last, o.Config.Node)); err != nil {
 		fmt.Fprintf(progress, "Warning: %v. The next primary uploads those that were acknowledged.\n", err)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/cluster"
+	"github.com/holdfast-db/holdfast/internal/cluster/patching"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/diskusage"
@@ -51,7 +52,7 @@ type Sources struct {
 	Unlogged          func() []string
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
-	PostgresUpdate    func() string            // see api.Local
+	Packages          func() *patching.Report  // see api.MemberReport
 	Restored          func() *api.RestoredCopy // the copy that a rollback may elect
 	Undone            func() *api.Undone
 	Flushing          func() bool   // a restartpoint for a major upgrade is running
@@ -97,7 +98,10 @@ func (r *Reporter) Local() api.Local {
 	l.PendingReload, l.PendingAgentRestart = r.sources.PendingEdits()
 	if r.inst != nil {
 		l.OwnRules = new(append([]string{}, r.inst.OwnRules()...))
-		l.PostgresUpdate = r.sources.PostgresUpdate()
+		l.Packages = r.sources.Packages()
+		if l.Packages != nil && l.Packages.Offered != l.Packages.Installed {
+			l.PostgresUpdate = l.Packages.Offered
+		}
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
 		l.Unlogged = r.sources.Unlogged()
@@ -149,6 +153,7 @@ func (r *Reporter) assemble(ctx context.Context, req Request) (api.Status, []*ap
 		s.RecallStop(time.Since(r.proc.Started))
 	}
 	s.EstimateFailover(r.proc.Timing)
+	s.DescribePatching(answers, time.Now())
 	s.Removed = api.RemovedNames(roster)
 	return s, answers
 }

@@ -19,11 +19,7 @@ func (h host) loadFailure(ctx context.Context, c *pgx.Conn, library string) (str
 	if findsNeeded(h.find(library), map[string]bool{}) {
 		return "", nil
 	}
-	var statement string
-	err := c.QueryRow(ctx, "SELECT format('LOAD %L', $1::text)", library).Scan(&statement)
-	if err == nil {
-		_, err = c.Exec(ctx, statement)
-	}
+	err := load(ctx, c, library)
 	if why := LoadError(err); why != "" {
 		return why, nil
 	}

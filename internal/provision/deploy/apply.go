@@ -37,7 +37,7 @@ func (d *Deployment) steps(n *node) (steps []step) {
 			return err
 		}})
 	}
-	steps = append(steps, d.programSteps(n)...)
+	steps = slices.Concat(steps, d.programSteps(n), d.patchUnitSteps(n))
 	if !n.found.started() && n.dir != "" {
 		what := "write " + n.config.Identity
 		if n.copiedFrom != "" {

@@ -14,9 +14,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres"
 )
 
-// Check inspects every host and returns what Apply would do. It changes nothing, but an upgrade refreshes apt's lists.
+// Check inspects every host and returns what Apply would do. It changes nothing, but an upgrade
+// refreshes apt's lists, and keeps the agents from installing a minor release themselves.
 func (d *Deployment) Check(ctx context.Context) (plan []string, err error) {
-	if err = d.followCluster(ctx); err == nil {
+	err = d.followCluster(ctx)
+	if err == nil && d.Upgrade && !d.DryRun {
+		err = d.holdPatching(ctx)
+	}
+	if err == nil {
 		err = d.inspect(ctx)
 	}
 	if err == nil {

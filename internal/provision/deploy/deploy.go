@@ -39,6 +39,7 @@ type Options struct {
 	Upgrade    bool             // replace holdfast and PostgreSQL's minor release on the members
 	Reboot     bool             // with Upgrade, also reboot each
 	AcceptLoss bool             // with Upgrade, switch over although that empties unlogged tables or loses logical slots; shorten the retention
+	DryRun     bool             // only Check is called
 	Timeout    time.Duration    // for each wait of an upgrade
 	Progress   func(text string)
 
@@ -58,7 +59,7 @@ var ErrRefused = errors.New("deployment refused")
 // ErrSharedHost is wrapped by the error for two nodes with one ssh destination.
 var ErrSharedHost = errors.New("each needs its own host")
 
-// Deployment is a set of nodes. Call Check, Apply and Wait in that order.
+// Deployment is a set of nodes. Call Check, Apply, Wait and Close in that order.
 type Deployment struct {
 	Options
 	Warnings []string
@@ -76,6 +77,9 @@ type Deployment struct {
 	askedForNeeds   bool
 
 	programSum string // the SHA-256 of the holdfast that an upgrade installs
+
+	held        []remote.Host // see holdPatching
+	stopHolding func()        // nil without a hold
 }
 
 type node struct {

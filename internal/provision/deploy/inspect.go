@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/infra/pki"
 	"github.com/holdfast-db/holdfast/internal/infra/remote"
+	"github.com/holdfast-db/holdfast/packaging"
 )
 
 // host is what a node's host already has.
@@ -20,6 +21,7 @@ type host struct {
 	version              string // of holdfast; empty if it is not installed
 	program              program
 	unit                 bool
+	patchUnit            bool // it is installed, or masked
 	needrestart          bool // holdfast's exemption is installed
 	enabled, active      bool
 	ours, foreign        bool // the configuration directory has this node's key, or another
@@ -50,6 +52,7 @@ echo "data $(cat "$data/PG_VERSION")"
 running=$(readlink "/proc/$(head -n 1 "$data/postmaster.pid")/exe")
 case $running in /usr/lib/postgresql/*) ;; */postgres | */"postgres (deleted)") echo "running ${running%/*}" ;; esac
 [ -e ` + needrestartPath + ` ] && echo needrestart
+{ [ -e ` + patchUnitPath + ` ] || [ -e /usr/lib/systemd/system/` + packaging.PatchUnitName + ` ]; } && echo patch-unit
 for conf in /etc/postgresql/*/*/postgresql.conf; do
 	[ -e "$conf" ] || continue
 	port=$(pg_conftool -s "$conf" show port)
@@ -98,6 +101,8 @@ func (n *node) parseProbe(text string) host {
 			h.dataMajor, _ = strconv.Atoi(value)
 		case "needrestart":
 			h.needrestart = true
+		case "patch-unit":
+			h.patchUnit = true
 		case "bin":
 			h.hasBin = true
 		case "running":

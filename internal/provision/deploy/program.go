@@ -193,6 +193,7 @@ if [ -n "$3" ]; then
 	[ ! -L "$link" ] || ln -sfT /usr/lib/systemd/system/holdfast-node@.service "$link"
 	rm -f "$3"
 fi
+if cmp -s ` + patchUnitPath + ` /usr/lib/systemd/system/` + packaging.PatchUnitName + `; then rm ` + patchUnitPath + `; fi
 rm -f "$2" "$2.new" ` + packagePath + `
 sync -f /etc /usr
 systemctl daemon-reload`

@@ -21,6 +21,7 @@ type Result struct {
 	PasswordFile string   `json:"password_file,omitempty"` // in the format of ~/.pgpass
 	Archive      string   `json:"archive,omitempty"`       // its URL, once it holds a backup
 	Notifies     bool     `json:"notifies,omitempty"`      // a member has somebody to tell of alarms
+	Patching     string   `json:"patching,omitempty"`      // who installs PostgreSQL's minor releases, in words
 	Proxies      []string `json:"proxies,omitempty"`       // the application's hosts
 }
 
@@ -97,6 +98,7 @@ func (d *Deployment) finish(ctx context.Context, s status) (r Result, err error)
 			d.warn("%s has the alarm %s: %s", m.Node, name, m.Alarms[name])
 		}
 	}
+	r.Patching = s.patchingText()
 	r.Notifies = slices.ContainsFunc(s.Members, func(m api.Member) bool { return len(m.Notify.Receivers) > 0 })
 	if d.Notify.Enabled() {
 		return r, d.testNotify(ctx)

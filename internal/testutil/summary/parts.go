@@ -178,6 +178,7 @@ var parts = map[string]part{
 		{"operating from a workstation", in("e2e/servers", "OperateFromAWorkstation")},
 		{"a new CA under load", in("e2e/servers", "CertRotate")},
 		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
+		{"minor releases install themselves", in("e2e/servers", "ClusterPatchesItself")},
 		{"a staging branch", in("e2e/servers", "StagingSurvivesAReboot")},
 		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade MinorReleaseInTheDefaultMode")},
 	}},

@@ -28,6 +28,8 @@ type Dependencies struct {
 	Preload    string           // why the logins of a database or role fail
 }
 
+const inspectedSQL = "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template1' ORDER BY 1"
+
 // Dependencies reads every database. With an error, it returns those of the databases that it could read.
 func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err error) {
 	c, err := db.sessions.Connect(ctx)
@@ -35,7 +37,7 @@ func (db *Databases) Dependencies(ctx context.Context) (all Dependencies, err er
 		return all, err
 	}
 	defer session.Close(c)
-	rows, _ := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template1' ORDER BY 1")
+	rows, _ := c.Query(ctx, inspectedSQL)
 	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
 		return all, err
@@ -79,4 +81,39 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	locales, unread := pgx.CollectRows(rows, pgx.RowTo[string])
 	d.Locales = append(d.Locales, locales...)
 	return cmp.Or(err, failed, unlisted, unread)
+}
+
+// LoadExtensions runs extension.LoadAll in every database, until one has a problem.
+func (db *Databases) LoadExtensions(ctx context.Context) (problem string, err error) {
+	c, err := db.sessions.Connect(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer session.Close(c)
+	rows, _ := c.Query(ctx, inspectedSQL)
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return "", fmt.Errorf("list the databases: %w", err)
+	}
+	for _, database := range databases {
+		cfg := c.Config()
+		cfg.Database, cfg.RuntimeParams["application_name"] = database, pgname.InspectApplication
+		problem, err := loadExtensions(ctx, cfg)
+		if problem != "" {
+			return problem, nil
+		}
+		if err != nil && pgsession.SQLState(err) != "3D000" { // not just dropped
+			return "", fmt.Errorf("database %s: %w", database, err)
+		}
+	}
+	return "", nil
+}
+
+func loadExtensions(ctx context.Context, cfg *pgx.ConnConfig) (problem string, err error) {
+	c, err := pgsession.Open(ctx, cfg)
+	if err != nil {
+		return "", err
+	}
+	defer session.Close(c)
+	return extension.LoadAll(ctx, c)
 }

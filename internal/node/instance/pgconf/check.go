@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/cluster/patching"
 	"github.com/holdfast-db/holdfast/internal/node/instance/usage"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/hba"
@@ -123,7 +124,14 @@ func checkValue(name, value string) (Problem, bool) {
 	if strings.HasPrefix(name, "holdfast.long") && name != usage.LongTransactionSetting {
 		return Problem{name, "holdfast has no such setting", "Use " + usage.LongTransactionSetting}, true
 	}
+	if strings.HasPrefix(name, "holdfast.patch") && name != patching.Setting {
+		return Problem{name, "holdfast has no such setting", "Use " + patching.Setting}, true
+	}
 	switch name {
+	case patching.Setting:
+		if _, err := patching.ParseWindow(value); err != nil {
+			return Problem{name, err.Error(), "Use a value such as " + patching.DefaultWindow + ", or off"}, true
+		}
 	case usage.LongTransactionSetting:
 		if _, ok := usage.ParseLongTransaction(value); !ok {
 			return Problem{name, "this is no duration", "Use a value such as 8h, or off"}, true

@@ -161,15 +161,22 @@ func (sr *Manager) report(ctx context.Context) api.SettingsReport {
 // sets the alarm. s may be nil. A program that is missing has another alarm.
 func (sr *Manager) checkProgram(s *postmaster.Server) (replaced bool) {
 	text := ""
-	if s != nil {
-		running, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.PID)) // empty if it has ended
-		program := filepath.Join(sr.BinDir, "postgres")
-		if strings.HasSuffix(running, " (deleted)") && fileExists(program) {
-			text = program + " was replaced under the running server, whose new sessions may load libraries of another release: run `holdfast restart --rolling`"
-		}
+	if sr.isReplaced(s) {
+		text = filepath.Join(sr.BinDir, "postgres") + " was replaced under the running server, whose new sessions may load libraries of another release: run `holdfast restart --rolling`"
 	}
 	sr.Alarms.Set(alarm.ServerReplaced, text)
 	return text != ""
+}
+
+// ServerReplaced reports whether another file has taken the place of the running server's program.
+func (sr *Manager) ServerReplaced() bool { return sr.isReplaced(sr.postmaster.Current()) }
+
+func (sr *Manager) isReplaced(s *postmaster.Server) bool {
+	if s == nil {
+		return false
+	}
+	running, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.PID)) // empty if it has ended
+	return strings.HasSuffix(running, " (deleted)") && fileExists(filepath.Join(sr.BinDir, "postgres"))
 }
 
 func fileExists(path string) bool {
