@@ -29,7 +29,7 @@ var (
 		Action:  "Run `holdfast restart --rolling`.",
 		Delay:   15 * time.Minute, CausedBy: []Kind{"patch-failed"}})
 	PatchFailed = Host.define("patch-failed", Warning, Definition{
-		Cause:    "A [minor release](cluster/upgrade.md#minor-releases-of-postgresql) of PostgreSQL did not install on this member, Postgres did not come back, or an extension does not load. It ends once the member runs the release and loads every extension.",
+		Cause:    "A [minor release](upgrade.md#minor-releases-of-postgresql) of PostgreSQL did not install on this member, Postgres did not come back, or an extension does not load. It ends once the member runs the release and loads every extension.",
 		Meaning:  "No other member gets the release, and its fixes are not in force there.",
 		Action:   "Fix the cause that the text names. A standby tries again in the next window. To go on at once, run `holdfast cluster deploy --upgrade`.",
 		Single:   Advice{Meaning: "The release's fixes may not be in force.", Action: "Fix the cause that the text names, and run `holdfast cluster deploy --upgrade`."},

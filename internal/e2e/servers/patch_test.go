@@ -43,6 +43,7 @@ func TestClusterPatchesItself(t *testing.T) {
 		{"faults", c.faults},
 		{"interruptions", c.interruptions},
 		{"a deploy at the same time", c.besideDeploy},
+		{"a deploy after a fault", c.deployAfterFault},
 	} {
 		if !t.Run(scenario.name, scenario.run) {
 			return
@@ -165,7 +166,12 @@ func (c *patchedCluster) interruptions(t *testing.T) {
 	c.openWindow(t)
 
 	awaitPausedInstall(t, first)
-	first.Reboot(t)
+	contains(t, first.Shell(t, "systemd-inhibit --list"), "APT") // so `systemctl reboot`, which asks logind, is refused
+	boot := first.Shell(t, bootID)
+	if _, err := first.SSH.Script(t.Context(), "systemctl start --no-block --job-mode=replace-irreversibly reboot.target"); err != nil {
+		t.Log(err) // the connection may end first
+	}
+	awaitOutput(t, first, `[ "$(`+bootID+`)" = `+boot+` ] || echo rebooted`, "rebooted")
 	first.Shell(t, "test -e /var/log/install-went-on")
 
 	awaitPausedInstall(t, second)
@@ -206,6 +212,18 @@ func (c *patchedCluster) besideDeploy(t *testing.T) {
 	if c.count(t, "patch-waiting") != 1 {
 		t.Errorf("want one notification of a waiting release, got %q", c.told(t))
 	}
+}
+
+// deployAfterFault follows the advice of the alarm.
+func (c *patchedCluster) deployAfterFault(t *testing.T) {
+	_, first, _ := c.roles(t)
+	c.publish(t)
+	first.Shell(t, "echo false >/etc/postinst-hook")
+	c.openWindow(t)
+	c.awaitFailure(t, first)
+	first.Shell(t, "rm /etc/postinst-hook")
+	deploy(t, append(c.deployArgs, "--upgrade")...)
+	c.awaitPatched(t)
 }
 
 // pauseInstall makes the next installation wait in its postinst until a command succeeds.

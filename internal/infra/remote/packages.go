@@ -140,14 +140,14 @@ func (h Host) InstallFile(ctx context.Context, path string) error {
 
 // Update is what apt offers for an installed package.
 type Update struct {
-	Version string // empty if the package is current
+	Version string // empty if the package is current, and dpkg has finished with it
 	Doubt   string // apt's complaint about a source that it could not read
 }
 
 const updateScript = AptScript + `update
 grep -E '^(E:|W: Failed)' "$log" | sed -n '1s/^/doubt /p'
 apt --simulate --only-upgrade install -- "$1"
-sed -n "s/^Inst $1 \[[^]]*\] (\([^ ]*\).*/version \1/p" "$log"`
+sed -n "s/^Conf $1 (\([^ ]*\).*/version \1/p" "$log"`
 
 // FindUpdate refreshes apt's package lists, and changes nothing else.
 func (h Host) FindUpdate(ctx context.Context, name string) (u Update, err error) {

@@ -29,8 +29,8 @@ var versionForm = regexp.MustCompile(`^(?:[0-9]:)?([1-9][0-9])[.~][0-9A-Za-z.+~-
 
 // LaterError means that a job has changed nothing, for a reason that may pass by itself.
 type LaterError struct {
-	Reason string
-	Locked bool // another program holds apt's lock
+	Reason      string
+	Unavailable bool // a download has failed
 }
 
 func (e *LaterError) Error() string { return e.Reason }
@@ -145,9 +145,9 @@ func (o outcome) err() error {
 	case 0:
 		return nil
 	case exitLocked:
-		return &LaterError{Reason: "another program holds apt's lock", Locked: true}
+		return &LaterError{Reason: "another program holds apt's lock"}
 	case exitUnavailable:
-		return &LaterError{Reason: o.Error}
+		return &LaterError{Reason: o.Error, Unavailable: true}
 	}
 	return errors.New(o.Error)
 }

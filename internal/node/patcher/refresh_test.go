@@ -1,7 +1,6 @@
 package patcher
 
 import (
-	"errors"
 	"testing"
 	"time"
 
@@ -11,7 +10,7 @@ import (
 func TestRefreshSchedule(t *testing.T) {
 	start := time.Now()
 	s := newRefreshSchedule(start)
-	down, locked := errors.New("the mirror is down"), &aptguard.LaterError{Reason: "locked", Locked: true}
+	down, locked := &aptguard.LaterError{Reason: "the mirror is down", Unavailable: true}, &aptguard.LaterError{Reason: "locked"}
 	for _, c := range []struct {
 		after   time.Duration
 		opening string

@@ -19,14 +19,17 @@ import (
 const (
 	// stepTimeout bounds each wait of a restart, a switchover and a check.
 	stepTimeout = 10 * time.Minute
-	// longPause follows a step that was put off. Each try of a switchover holds the proxies' clients.
+	// shortPause follows a step that was put off, unless longPause does.
+	shortPause = 15 * time.Second
+	// longPause follows a try that costs others something: a download, or a switchover, which holds the proxies' clients.
 	longPause = 15 * time.Minute
-	// lockPause follows a job that found apt's lock held.
-	lockPause = 15 * time.Second
 )
 
 // fault ends this member's turn, and with it the rollout. Any other error of a step only puts it off.
 type fault struct{ error }
+
+// errSwitchover marks a switchover that was tried.
+var errSwitchover = errors.New("switch over")
 
 // deferral is a step that was put off. The zero value is none.
 type deferral struct {
@@ -40,10 +43,11 @@ func (d deferral) lasts(opening string, now time.Time) bool {
 }
 
 func pauseAfter(err error) time.Duration {
-	if later, ok := errors.AsType[*aptguard.LaterError](err); ok && later.Locked {
-		return lockPause
+	later, isLater := errors.AsType[*aptguard.LaterError](err)
+	if isLater && later.Unavailable || errors.Is(err, errSwitchover) {
+		return longPause
 	}
-	return longPause
+	return shortPause
 }
 
 // verification is the circumstances of a check of the extensions.
@@ -150,7 +154,7 @@ func (p *Patcher) switchOver(ctx context.Context, s api.Status) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("switch over: %w", err)
+	err = fmt.Errorf("%w: %w", errSwitchover, err)
 	now, unknown := p.o.Agent.Status(ctx)
 	if unknown == nil && now.Epoch == s.Epoch { // no election has begun
 		return err

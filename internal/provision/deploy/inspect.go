@@ -58,7 +58,7 @@ for conf in /etc/postgresql/*/*/postgresql.conf; do
 	port=$(pg_conftool -s "$conf" show port)
 	echo "cluster ${port:-5432} $conf"
 done
-dpkg-query -W -f '${db:Status-Status} ${Package} ${Version}\n' 'postgresql-[0-9][0-9]' | sed -n 's/^installed postgresql-/package /p'
+dpkg-query -W -f '${db:Status-Status} ${Package} ${Version}\n' 'postgresql-[0-9][0-9]' | sed -n 's/^\(installed\|unpacked\|half-[a-z]*\) postgresql-/package /p'
 cat "$etc/node.crt"
 exit 0`
 
