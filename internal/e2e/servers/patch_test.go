@@ -160,6 +160,7 @@ func (c *patchedCluster) faults(t *testing.T) {
 func (c *patchedCluster) interruptions(t *testing.T) {
 	primary, first, second := c.roles(t)
 	c.publish(t)
+	failures := c.count(t, "patch-failed")
 	pauseInstall(t, first, `[ "$(systemctl is-system-running)" = stopping ] && sleep 3`)
 	pauseInstall(t, second, "false")
 	pauseInstall(t, primary, "[ -e /run/go-on ]")
@@ -181,7 +182,6 @@ func (c *patchedCluster) interruptions(t *testing.T) {
 	awaitPausedInstall(t, primary)
 	primary.Shell(t, "systemctl restart "+nodeUnit+"; touch /run/go-on")
 	awaitOutput(t, primary, "ls /var/log", "install-went-on")
-	failures := c.count(t, "patch-failed")
 	c.awaitPatched(t)
 	if c.count(t, "patch-failed") != failures {
 		t.Errorf("an interruption was told as a failure: %q", c.told(t))
