@@ -27,7 +27,7 @@ type fixture struct {
 	scratch string // archive.verify_dir
 }
 
-// start returns a cluster that has a backup. prepare runs before that is taken.
+// start returns a cluster that has a backup.
 func start(t *testing.T, nodes []string, archiveLines ...string) *fixture {
 	if err := os.Setenv("AWS_EC2_METADATA_DISABLED", "true"); err != nil { // t.Setenv would rule out parallel tests
 		t.Fatal(err)
@@ -47,8 +47,12 @@ func start(t *testing.T, nodes []string, archiveLines ...string) *fixture {
 	f.Bootstrap()
 	f.Await("the first backup", func(s api.Status) bool { return s.Archive.LastBackupID != "" })
 	f.primary = f.Primary()
-	f.primary.MustRun("database", "create", shop)
-	f.primary.MustRun("database", "create", control, "--owner", owner)
+	locale := "--locale=en-US"
+	if f.primary.Exec("postgres", "SHOW server_version_num") < "15" { // those need the host to have the locale
+		locale = "--locale=C"
+	}
+	f.primary.MustRun("database", "create", shop, locale)
+	f.primary.MustRun("database", "create", control, locale, "--owner", owner)
 	return f
 }
 

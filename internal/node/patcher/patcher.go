@@ -31,6 +31,7 @@ type Options struct {
 
 	Window         func() (setting string, known bool)
 	ServerReplaced func() bool
+	Undoing        func() bool
 	Importing      func(context.Context) (bool, error)
 	// LoadExtensions names a library that the running server cannot load, or returns "".
 	LoadExtensions func(context.Context) (string, error)
@@ -88,6 +89,9 @@ func (p *Patcher) Report() *patching.Report {
 	p.mu.Unlock()
 	if r.Installed == "" {
 		return nil
+	}
+	if p.o.Undoing() {
+		r.Operation = "an undo or a restore of a database is running"
 	}
 	if aptguard.Deploying() { // read now, because deploy relies on being seen at once
 		r.Operation = "`holdfast cluster deploy --upgrade` is running"

@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"os/exec"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -44,12 +43,15 @@ type Service struct {
 	Backups      *backup.Service
 	DialPostgres func(context.Context) (net.Conn, error)
 
-	working sync.Mutex // held while a worker has the scratch directory
+	working atomic.Bool // a worker has the scratch directory
 	last    atomic.Pointer[api.Undone]
 }
 
 // Last returns the latest change that a worker of this agent has committed, or nil.
 func (s *Service) Last() *api.Undone { return s.last.Load() }
+
+// Working reports whether this member holds the copies of a command.
+func (s *Service) Working() bool { return s.working.Load() }
 
 // ServeAdmin connects a user of this host to any member.
 func (s *Service) ServeAdmin(w http.ResponseWriter, r *http.Request) {
@@ -112,12 +114,12 @@ func (s *Service) runJob(conn net.Conn) {
 	var err error = errBusy
 	commands := bufio.NewReader(conn)
 	_, _ = commands.Peek(1) // the order, which must not meet a closed connection
-	if s.working.TryLock() {
+	if s.working.CompareAndSwap(false, true) {
 		err = s.Backups.WithUndoScratch(s.Ctx, func(ctx context.Context, site backup.Site) (err error) {
 			last, err = s.runWorker(ctx, site, commands, conn)
 			return err
 		})
-		s.working.Unlock()
+		s.working.Store(false)
 	}
 	if last.Notice != "" {
 		s.Log.Info("took a change back", "outcome", last.Notice)
