@@ -40,6 +40,11 @@ func IntoEmpty(ctx context.Context, o Options, own func(*os.File) error) error {
 	dirs := &emptyDirs{roots: o.Roots, own: own, omit: o.Omit}
 	defer dirs.close()
 	x := &extraction{Options: o, target: dirs, total: o.Backup.Size}
+	if o.Omit != nil {
+		if err := x.skipOmitted(ctx); err != nil {
+			return err
+		}
+	}
 	if err := x.run(ctx); err != nil {
 		return err
 	}
@@ -80,6 +85,8 @@ type extraction struct {
 	files  pagelist.Assembly
 	// needed is nil, or else files is already defined, and only the objects with these keys are read.
 	needed map[string]bool
+	// skipped has the keys of the objects that hold only omitted files.
+	skipped map[string]bool
 
 	total            int64 // bytes to write
 	done, downloaded atomic.Int64
@@ -115,7 +122,7 @@ func (x *extraction) objectsOf(b archive.Backup) (objects []archive.File, err er
 		if dropped && b.ID == x.Backup.ID {
 			return nil, archive.Corrupt(f.Key, errors.New("backup.info does not list its tablespace"))
 		}
-		if f.HoldsData() && !dropped && (x.needed == nil || x.needed[f.Key]) {
+		if f.HoldsData() && !dropped && !x.skipped[f.Key] && (x.needed == nil || x.needed[f.Key]) {
 			objects = append(objects, f)
 		}
 	}

@@ -131,9 +131,11 @@ func TestUndoOverTime(t *testing.T) {
 	f.must(os.WriteFile(keyFile, []byte(key.String()), 0o600))
 	f.reset()
 	f.both(shopSQL, "CREATE TABLE log AS SELECT 'secret' AS line", "CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_series(1, 20000)")
-	// The transaction spans a backup, which has a large table that the undo does not need.
+	// The transaction spans two backups, which have a large table that the undo does not need.
 	long := f.session(f.primary, shop, "BEGIN", "DELETE FROM s.log")
 	f.primary.MustRun("backup", "create")
+	f.both("UPDATE large SET repeat = 'y' WHERE ctid < '(100,0)'")
+	f.primary.MustRun("backup", "create", "--incremental")
 	var xid string
 	f.must(long.QueryRow(t.Context(), "DELETE FROM s.notes WHERE id = 1 RETURNING txid_current()::text").Scan(&xid))
 	_, err = long.Exec(t.Context(), "COMMIT")
