@@ -44,6 +44,7 @@ func report(out io.Writer, r *results, v verdict, took time.Duration) {
 	all.failed += len(r.errors)
 	endToEnd := r.count(func(t *test) bool { return t.pkg == "e2e" || strings.HasPrefix(t.pkg, "e2e/") })
 	fmt.Fprintln(out)
+	printSlowest(out, r.tests)
 	printSkips(out, r.with(skipped))
 	if len(v.guarded) > 0 {
 		fmt.Fprintf(out, "Tested: %s\n", strings.Join(v.guarded, ", "))
@@ -63,6 +64,18 @@ func report(out io.Writer, r *results, v verdict, took time.Duration) {
 		fmt.Fprintf(out, "Passed in %s\n", took)
 	}
 	fmt.Fprintln(out, all)
+}
+
+// printSlowest lists up to ten tests that took a second or more. It leaves out the wait for a turn.
+func printSlowest(out io.Writer, tests []*test) {
+	slow := slices.DeleteFunc(slices.Clone(tests), func(t *test) bool { return !t.topLevel() || t.seconds() < 1 })
+	slices.SortStableFunc(slow, func(a, b *test) int { return cmp.Compare(b.seconds(), a.seconds()) })
+	if len(slow) > 0 {
+		fmt.Fprintln(out, "Slowest:")
+	}
+	for _, t := range slow[:min(len(slow), 10)] {
+		fmt.Fprintf(out, "%6.0f s  %s\n", t.seconds(), t.id())
+	}
 }
 
 func printSkips(out io.Writer, skips []*test) {

@@ -36,6 +36,7 @@ type test struct {
 	subtests  []*test
 
 	began, ended time.Time // began is zero while it waits for its turn
+	elapsed      float64   // by go test, in seconds, without its parallel subtests
 
 	kind   testenv.SkipKind // empty for a plain t.Skip
 	detail string           // the suite or the missing program
@@ -49,6 +50,14 @@ func (t *test) topLevel() bool { return !strings.Contains(t.name, "/") }
 // subtests were all skipped.
 func (t *test) ran() bool {
 	return t.outcome == passed && (len(t.subtests) == 0 || slices.ContainsFunc(t.subtests, (*test).ran))
+}
+
+// seconds is how long the test took, or its subtests together if that is more.
+func (t *test) seconds() (total float64) {
+	for _, sub := range t.subtests {
+		total += sub.seconds()
+	}
+	return max(total, t.elapsed)
 }
 
 // skips returns the test if it was skipped, or else its skipped subtests.
@@ -206,7 +215,8 @@ func (r *results) addToTest(pkg string, e event) {
 		fmt.Fprint(r.out, e.Output)
 		return
 	}
-	switch t.ended = time.Now(); e.Action {
+	t.ended, t.elapsed = time.Now(), max(t.elapsed, e.Elapsed)
+	switch e.Action {
 	case "run", "cont":
 		t.began = time.Now()
 	case "pause":

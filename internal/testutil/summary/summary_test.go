@@ -147,3 +147,20 @@ signal: killed`)
 		}
 	})
 }
+
+func TestSlowest(t *testing.T) {
+	r := newResults(io.Discard)
+	for _, e := range []event{
+		{Action: "run", Test: "TestQuick"}, {Action: "pass", Test: "TestQuick", Elapsed: 0.5},
+		{Action: "run", Test: "TestPlain"}, {Action: "pass", Test: "TestPlain", Elapsed: 3},
+		{Action: "run", Test: "TestParallel"}, {Action: "run", Test: "TestParallel/a"}, {Action: "run", Test: "TestParallel/b"},
+		{Action: "pass", Test: "TestParallel/a", Elapsed: 2}, {Action: "pass", Test: "TestParallel/b", Elapsed: 2}, {Action: "pass", Test: "TestParallel"},
+	} {
+		r.addToTest("p", e)
+	}
+	var out strings.Builder
+	printSlowest(&out, r.tests)
+	if want := "Slowest:\n     4 s  p.TestParallel\n     3 s  p.TestPlain\n"; out.String() != want {
+		t.Errorf("got:\n%swant:\n%s", &out, want)
+	}
+}
