@@ -53,6 +53,7 @@ func newUndoCmd(env command.Env) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringArrayVar(&q.Tables, "table", nil, "undo only the changes to this `table`; repeatable")
 	flags.StringArrayVar(&q.ExcludeTables, "exclude-table", nil, "leave this `table` as it is, such as an audit log; repeatable")
+	flags.StringArrayVar(&q.ExcludeColumns, "exclude-column", nil, "keep the updates of this `column`, such as updated_at; repeatable")
 	flags.BoolVar(&q.SkipConflicts, "skip-conflicts", false, "leave out the rows that are in conflict, and undo the rest")
 	flags.BoolVar(&q.Partial, "partial", false, "go on although a part cannot be undone, such as a new column")
 	flags.StringVar(&u.out, "out", "", "write the SQL to a new `file` for review, and change nothing")

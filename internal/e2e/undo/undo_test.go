@@ -220,30 +220,31 @@ func TestUndoSeries(t *testing.T) {
 	f := start(t, []string{"a"})
 	f.reset()
 	f.both(shopSQL, "INSERT INTO customers (email, name) SELECT i, i FROM generate_series(21, 100) i")
-	var all, ordinary []string
+	var all, ordinary []string // the last customers have no orders
 	for id := 1; id <= 15; id++ {
 		others := []string{fmt.Sprint("UPDATE customers SET visits = 1 WHERE id = ", id+20), fmt.Sprint("INSERT INTO notes VALUES (", id+100, ")")}
-		all, ordinary = append(append(all, fmt.Sprint("DELETE FROM customers WHERE id = ", id)), others...), append(ordinary, others...)
+		all, ordinary = append(append(all, fmt.Sprint("DELETE FROM customers WHERE id = ", id+id/13*80)), others...), append(ordinary, others...)
 	}
 	f.sql(shop, all...)
 	f.sql(control, ordinary...)
-	command := f.printed("deleted 15 rows of s.customers in shop")
+	command := f.printed("deleted 120 rows of s.orders in shop")
 	if plan := f.undo(command[1:]...); plan.Transactions != 15 || !plan.Complete {
 		t.Errorf("%v: %+v", command, plan)
 	}
 	f.wantControl()
 
+	f.both("UPDATE customers SET visits = NULL WHERE id BETWEEN 43 AND 46") // there, the series changes only one column
 	var xids []string
 	for id := 41; id <= 70; id++ {
-		xids = append(xids, f.mistake(fmt.Sprint("UPDATE customers SET name = NULL WHERE id = ", id)))
+		xids = append(xids, f.mistake(fmt.Sprint("UPDATE customers SET name = NULL, visits = NULL WHERE id = ", id)))
 		if id%10 == 0 {
-			f.both(fmt.Sprint("UPDATE customers SET visits = 2 WHERE id = ", id+21)) // once, a row of the series
+			f.both(fmt.Sprint("UPDATE customers SET email = 'e' || id WHERE id = ", id+21)) // once, a row of the series
 		}
 	}
-	f.both("UPDATE customers SET visits = 3 WHERE id = 42")
+	f.both("UPDATE customers SET email = 'e42' WHERE id = 42")
 	xids = append(xids, f.mistake("UPDATE customers SET name = NULL WHERE id = 71"))
 	command = []string{"undo", xids[0] + ".." + xids[30], "--database", shop, "--updates-of", "customers"}
-	f.refused(command, "restore name in 29 rows", "(id)=(42): another commit changed it during the series", "(id)=(71): another commit")
+	f.refused(command, "restore name, visits in 29 rows", "changed email in s.customers, which stays (rows: 2)", "(id)=(42): another commit changed it during the series", "(id)=(71): another commit")
 	f.undo(append(command[1:], "--skip-conflicts")...)
 	f.undo(xids[1])
 	f.undo(xids[30])

@@ -42,5 +42,11 @@ func ReadCatalog(ctx context.Context, c *pgx.Conn, database uint32) (Catalog, er
 	if err != nil {
 		return catalog, fmt.Errorf("list the tables of the database %s: %w", catalog.name, err)
 	}
+	const referencesSQL = `WITH names AS (SELECT c.oid, nspname || '.' || relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace)
+		SELECT coalesce(jsonb_object_agg(name, parents), '{}') FROM (SELECT child.name, array_agg(parent.name) AS parents
+			FROM pg_constraint JOIN names child ON child.oid = conrelid JOIN names parent ON parent.oid = confrelid WHERE conparentid = 0 GROUP BY 1) k`
+	if err := c.QueryRow(ctx, referencesSQL).Scan(&catalog.references); err != nil {
+		return catalog, fmt.Errorf("list the foreign keys of the database %s: %w", catalog.name, err)
+	}
 	return catalog, nil
 }

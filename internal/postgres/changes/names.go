@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -48,6 +49,8 @@ type Catalog struct {
 	byOID   map[uint32]class
 	byFile  map[uint32]class
 	parents map[uint32]uint32 // of partitions and inheriting tables
+	// references has the tables to which each table has a foreign key, all by their qualified names.
+	references map[string][]string
 }
 
 func (c *Catalog) add(row class) {
@@ -189,4 +192,24 @@ func (n *names) ofAction(a action) Change {
 		c.Database = a.name
 	}
 	return c
+}
+
+// references reports whether foreign keys lead from the table of child to that of parent.
+func (n *names) references(child, parent Change) bool {
+	for _, live := range n.live {
+		if live.name != child.Database || live.name != parent.Database {
+			continue
+		}
+		for seen, i := []string{child.Table}, 0; i < len(seen); i++ {
+			for _, next := range live.references[seen[i]] {
+				if next == parent.Table {
+					return true
+				}
+				if !slices.Contains(seen, next) {
+					seen = append(seen, next)
+				}
+			}
+		}
+	}
+	return false
 }

@@ -1,6 +1,7 @@
 package changes
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -94,7 +95,7 @@ func seriesIn(steps map[int]step, all int) (series []step) {
 	return slices.DeleteFunc(series, func(s step) bool { return s.transactions < shortestSeries || 2*s.largest > s.rows })
 }
 
-// allSeries describes those that match the query.
+// allSeries describes those that match the query. The first change of each is the one that all of its transactions made.
 func (s *Scanner) allSeries() []Transaction {
 	all := []Transaction{}
 	type kind struct {
@@ -104,7 +105,7 @@ func (s *Scanner) allSeries() []Transaction {
 	byTable := map[kind]map[int]step{} // a table has a file for each partition and each rewrite
 	for key, steps := range s.timelines {
 		c, isUsers := s.names.ofFile(key.file)
-		if !isUsers || !s.query.matches(c) {
+		if !isUsers {
 			continue
 		}
 		k := kind{Change{Database: c.Database, Table: c.wholeTable()}, key.deletes}
@@ -127,13 +128,45 @@ func (s *Scanner) allSeries() []Transaction {
 				Series: series.transactions, LastXID: series.lastXID, Until: series.to, Partial: s.stepOf(series.from) <= seriesPause})
 		}
 	}
-	return all
+	return slices.DeleteFunc(s.joinCascades(all), func(t Transaction) bool { return !slices.ContainsFunc(t.Changes, s.query.matches) })
+}
+
+// joinCascades adds each series to the deletions that have caused it. By itself, it would lack the
+// transactions whose rows had no children.
+func (s *Scanner) joinCascades(all []Transaction) []Transaction {
+	isAbove := func(parent, child Change) bool {
+		return parent.Deleted > 0 && s.names.references(child, parent) && (child.Deleted == 0 || !s.names.references(parent, child))
+	}
+	causes := func(parent, child Transaction) bool {
+		contains := s.stepOf(parent.Time) <= s.stepOf(child.Time)+1 && s.stepOf(child.Until) <= s.stepOf(parent.Until)+1
+		return contains && 2*parent.Series >= child.Series && isAbove(parent.Changes[0], child.Changes[0])
+	}
+	slices.SortFunc(all, func(x, y Transaction) int {
+		return cmp.Or(cmp.Compare(y.Series, x.Series), cmp.Compare(x.Changes[0].Table, y.Changes[0].Table))
+	})
+	isEffect := func(child Transaction) bool {
+		return slices.ContainsFunc(all, func(parent Transaction) bool { return causes(parent, child) })
+	}
+	roots := slices.DeleteFunc(slices.Clone(all), isEffect)
+	for _, child := range all {
+		if !isEffect(child) {
+			continue
+		}
+		if i := slices.IndexFunc(roots, func(root Transaction) bool { return causes(root, child) }); i >= 0 {
+			roots[i].Changes = append(roots[i].Changes, child.Changes[0])
+		} else {
+			roots = append(roots, child)
+		}
+	}
+	return roots
 }
 
 // isPartOf reports whether t's largest change is an ordinary one of a series.
 func (t Transaction) isPartOf(series Transaction) bool {
-	own, all := t.Changes[0], series.Changes[0]
-	sameKind := own.Database == all.Database && own.wholeTable() == all.Table && (own.Deleted > 0) == (all.Deleted > 0)
+	own := t.Changes[0]
+	sameKind := slices.ContainsFunc(series.Changes, func(all Change) bool {
+		return own.Database == all.Database && own.wholeTable() == all.Table && (own.Deleted > 0) == (all.Deleted > 0)
+	})
 	isOrdinary := t.size()*int64(series.Series) <= seriesFactor*series.size()
 	return sameKind && isOrdinary && !t.Time.Before(series.Time) && !t.Time.After(series.Until)
 }

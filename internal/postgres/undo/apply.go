@@ -136,8 +136,10 @@ func (u *Undo) attempt(ctx context.Context) (plan Plan, err error) {
 		if err := u.write(ctx, tx, m); err != nil {
 			return plan, fmt.Errorf("change the rows of %s: %w", m.table.Name, err)
 		}
-		if m.change.Conflicts == 0 || m.key == nil && m.change.Changes() { // with a key, the rest can follow later
+		if m.change.Conflicts == 0 && !m.narrowed || m.key == nil && m.change.Changes() {
 			parts = append(parts, rowsPart(m.table.OID))
+		} else { // with a key, the rest can follow later
+			parts = append(parts, someRowsPart(m.table.OID))
 		}
 	}
 	for _, s := range u.steps {

@@ -22,7 +22,9 @@ type relation struct {
 	Root         uint32 // the top of its partitions, or OID
 	Table        uint32 // for an index or a TOAST table, the table that it serves; otherwise OID
 
-	Unlogged, Populated, HasDroppedColumn, OfSuperuser bool
+	DroppedColumns int
+
+	Unlogged, Populated, OfSuperuser bool
 }
 
 func (r relation) isTable() bool { return (r.Kind == "r" || r.Kind == "p") && r.OID >= firstUserOID }
@@ -40,7 +42,7 @@ type catalog map[uint32]relation
 
 const relationsSQL = `SELECT c.oid, coalesce(pg_relation_filenode(c.oid), 0), format('%I.%I', nspname, c.relname), quote_ident(nspname), c.relkind::text,
 		CASE WHEN c.relispartition THEN pg_partition_root(c.oid)::oid ELSE c.oid END, coalesce(owner.oid, indrelid, c.oid),
-		c.relpersistence = 'u', c.relispopulated, EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attisdropped), rolsuper
+		(SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attisdropped), c.relpersistence = 'u', c.relispopulated, rolsuper
 	FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_roles r ON r.oid = c.relowner
 		LEFT JOIN pg_index ON indexrelid = c.oid LEFT JOIN pg_class owner ON owner.reltoastrelid = coalesce(indrelid, c.oid)
 	WHERE c.relpersistence <> 't'`
@@ -99,6 +101,7 @@ type column struct {
 	TypeOID             uint32
 	TypeModifier        int
 	Default             string // or the expression of a generated column
+	Missing             string // the literal that older rows got when it was added, as long as PostgreSQL knows it
 	Identity, Generated string // attidentity and attgenerated
 	NotNull, Inherited  bool
 }
@@ -110,6 +113,8 @@ func (c column) cast(text string) string { return "(" + text + ")::" + c.Type + 
 func (c column) fromSequence() bool {
 	return c.Identity != "" || strings.Contains(c.Default, "nextval(")
 }
+
+func (c column) isTime() bool { return strings.HasPrefix(c.Type, "timestamp") }
 
 // holds reports whether c, a later state of the column, takes the values of earlier unchanged.
 func (c column) holds(earlier column) bool {
@@ -177,7 +182,7 @@ SELECT jsonb_build_object(
 'columns', ARRAY(SELECT jsonb_build_object('number', attnum, 'name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
 		'collate', CASE WHEN attcollation <> typcollation THEN ' COLLATE ' || attcollation::regcollation ELSE '' END,
 		'typeoid', atttypid::int8, 'typemodifier', atttypmod, 'default', coalesce(pg_get_expr(adbin, adrelid), ''),
-		'identity', attidentity::text, 'generated', attgenerated::text, 'notnull', attnotnull, 'inherited', attinhcount > 0)
+		'missing', CASE WHEN atthasmissing THEN quote_nullable((attmissingval::text::text[])[1]) END, 'identity', attidentity::text, 'generated', attgenerated::text, 'notnull', attnotnull, 'inherited', attinhcount > 0)
 	FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
 	WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum),
 'uniques', ARRAY(SELECT jsonb_build_object('name', quote_ident(c.relname), 'columns', parts.columns, 'expressions', parts.expressions, 'operators', parts.operators,

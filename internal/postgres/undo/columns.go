@@ -64,7 +64,7 @@ func newRepair(table relation, was, now details, columns []column, checks []chec
 	}
 	for _, c := range columns {
 		if slices.ContainsFunc(now.Columns, func(other column) bool { return other.Name == c.Name }) {
-			return nil, "another column has the name " + c.Name + " now"
+			return nil, "another column has the name " + c.Name + " now: rename that one first"
 		}
 		if c.Identity != "" {
 			return nil, c.Name + " was an identity column"

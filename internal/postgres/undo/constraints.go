@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -23,7 +24,11 @@ func (m *merge) rowRules() (rules []string) {
 	}
 	for i, c := range m.stored {
 		if getsNumber := i >= m.known && c.fromSequence(); c.NotNull && !getsNumber {
-			rules = append(rules, m.markSQL(c.Name+" must not be NULL", breaking("pg_catalog.num_nulls("+c.Name+") = 1")))
+			reason := c.Name + " must not be NULL"
+			if i >= m.known {
+				reason = "the newer column " + reason + ": give it a default for the undo"
+			}
+			rules = append(rules, m.markSQL(reason, breaking("pg_catalog.num_nulls("+c.Name+") = 1")))
 		}
 	}
 	for _, c := range m.details.Checks {
@@ -115,6 +120,23 @@ func (e keyEnd) arriving(condition string) string {
 	return "SELECT FROM (" + e.merge.arriving() + ") t WHERE " + e.Bound + " AND " + condition
 }
 
+// displaced returns a query for the keys of the rows that cannot come back because other rows have those keys now, or "".
+func (e keyEnd) displaced() string {
+	if e.merge == nil {
+		return ""
+	}
+	var values []string
+	for i, c := range e.merge.stored[:e.merge.known] {
+		if slices.Contains(e.Columns, c.Name) {
+			values = append(values, c.cast(element("next", i+1))+" AS "+c.Name)
+		}
+	}
+	if len(values) < len(e.Columns) {
+		return ""
+	}
+	return "SELECT " + strings.Join(values, ", ") + " FROM " + e.merge.temp("plan") + " WHERE conflict = " + literal(keyTaken)
+}
+
 // foreignKeyRules returns the statements for one key. With locks, what they find stays so until the commit.
 func (u *Undo) foreignKeyRules(k foreignKey, locks bool) (rules []string) {
 	child, parent := u.keyEnd(k.Child), u.keyEnd(k.Parent)
@@ -136,6 +158,10 @@ func (u *Undo) foreignKeyRules(k foreignKey, locks bool) (rules []string) {
 				AND pg_catalog.num_nulls(%s) = 0 AND NOT EXISTS (SELECT FROM %s p JOIN %s t ON %s WHERE p.id = r.%[1]s AND %[8]s) AND NOT EXISTS (%[9]s) OFFSET 0) r
 			WHERE NOT EXISTS (%[10]s)`, idColumn, m.arriving(), child.Bound, list(child.Columns, func(_ int, name string) string { return name }),
 			m.temp("plan"), child.table.only(), replaces, isSame(child, "r", "t"), parent.arriving(references("r", "t")), parent.staying(references("r", "t"))+lock)))
+	}
+	if displaced := parent.displaced(); child.merge != nil && displaced != "" {
+		rules = append(rules, child.merge.markSQL("the row of "+parent.table.Name+" that it references is in conflict ("+k.Name+")",
+			"SELECT "+idColumn+" FROM ("+child.merge.arriving()+") r WHERE "+child.Bound+" AND EXISTS (SELECT FROM ("+displaced+") t WHERE "+references("r", "t")+")"))
 	}
 	if m := parent.merge; m != nil {
 		vanishing := fmt.Sprintf("SELECT p.id AS %s, %s FROM %s t JOIN %s p ON %s WHERE NOT EXISTS (SELECT FROM (%s) n WHERE %s)", idColumn,

@@ -81,7 +81,7 @@ func (u *Undo) omission(whole bool) func(database, file uint32) bool {
 	live, mayDropColumn := u.live.catalog, u.changesCatalogs(u.live.catalog) && !u.request.isSeries()
 	needed := map[uint32]bool{}
 	for _, r := range live {
-		if u.trace.touches(r.File) || r.HasDroppedColumn && mayDropColumn {
+		if u.trace.touches(r.File) || r.DroppedColumns > 0 && mayDropColumn {
 			needed[r.Table] = true
 		}
 	}

@@ -137,7 +137,7 @@ const markerPrefix = "holdfast_undo"
 type marker struct {
 	Version int      `json:"version"`
 	XIDs    []uint32 `json:"xids"`
-	Parts   []string `json:"parts"` // see rowsPart, columnsPart, and dumptoc.Entry.Key
+	Parts   []string `json:"parts"` // see the functions below, and dumptoc.Entry.Key
 
 	by  uint32
 	lsn xlog.LSN
@@ -145,8 +145,9 @@ type marker struct {
 
 const markerVersion = 1
 
-func rowsPart(table uint32) string    { return fmt.Sprint("rows ", table) }
-func columnsPart(table uint32) string { return fmt.Sprint("columns ", table) }
+func rowsPart(table uint32) string     { return fmt.Sprint("rows ", table) }
+func someRowsPart(table uint32) string { return fmt.Sprint("some rows ", table) }
+func columnsPart(table uint32) string  { return fmt.Sprint("columns ", table) }
 
 // markerSQL returns the statements that record an undo. A reader sees only the first megabyte of each message.
 func markerSQL(xids []uint32, parts []string) (statements []string) {

@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -22,6 +23,9 @@ type merge struct {
 	stored []column
 	known  int
 	key    []keyPart // nil makes the rows a multiset
+	// continues an earlier undo, so a value that is as it was is no conflict. Otherwise that may be chance, as with a counter.
+	continues bool
+	narrowed  bool // the request leaves a column out
 
 	// Set by each attempt.
 	change    TableChange
@@ -123,6 +127,11 @@ func (m *merge) diffSQL() string {
 	return "CREATE TEMPORARY TABLE " + m.temp("diff") + " AS SELECT row_number() OVER () AS id, * FROM (" + rows + ") d; DROP TABLE " + m.temp("stage") + "; ANALYZE " + m.temp("diff")
 }
 
+// excludeSQL makes the updates of one column look as if they had not happened.
+func (m *merge) excludeSQL(position int) string {
+	return fmt.Sprintf("UPDATE %s SET was[%d] = became[%[2]d] WHERE was IS NOT NULL AND became IS NOT NULL AND was[%[2]d] IS DISTINCT FROM became[%[2]d]", m.temp("diff"), position)
+}
+
 // matchesDiff is the condition under which the row t is that of d.
 func (m *merge) matchesDiff() string {
 	if m.key != nil {
@@ -135,6 +144,8 @@ func (m *merge) matchesDiff() string {
 func (m *merge) lockSQL() string {
 	return "SELECT count(*) FROM (SELECT FROM " + m.table.only() + " t WHERE EXISTS (SELECT FROM " + m.temp("diff") + " d WHERE " + m.matchesDiff() + ") FOR NO KEY UPDATE OF t) s"
 }
+
+const keyTaken, changedLater = "another row has this key now", "a later commit has changed "
 
 // planSQL merges column by column. It leaves out the rows that are as they were already.
 func (m *merge) planSQL() string {
@@ -151,16 +162,16 @@ func (m *merge) planSQL() string {
 		return fmt.Sprintf("CASE WHEN was[%d] IS DISTINCT FROM became[%[1]d] THEN was[%[1]d] ELSE now[%[1]d] END", i)
 	})
 	overwritten := joined(m.stored[:m.known], " ", func(i int, c column) string {
-		return fmt.Sprintf("WHEN was[%d] IS DISTINCT FROM became[%[1]d] AND now[%[1]d] IS DISTINCT FROM became[%[1]d] AND now[%[1]d] IS DISTINCT FROM was[%[1]d] THEN %s",
-			i, literal("a later commit has changed "+c.Name))
+		return fmt.Sprintf("WHEN was[%d] IS DISTINCT FROM became[%[1]d] AND now[%[1]d] IS DISTINCT FROM became[%[1]d] AND (now[%[1]d] IS DISTINCT FROM was[%[1]d] OR %t) THEN %s",
+			i, !m.continues, literal(changedLater+c.Name))
 	})
 	return fmt.Sprintf(`CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT * FROM (SELECT id, rel, tid, now, coalesce(was, became) AS identity,
 			CASE WHEN became IS NULL THEN was WHEN was IS NOT NULL THEN ARRAY[%s] END AS next,
 			CASE WHEN became IS NULL AND now[:%[3]d] = was THEN 'done'
 				WHEN contested THEN 'another commit changed it during the series'
-				WHEN became IS NULL THEN CASE WHEN now IS NOT NULL THEN 'another row has this key now' END
+				WHEN became IS NULL THEN CASE WHEN now IS NOT NULL THEN '`+keyTaken+`' END
 				WHEN now IS NULL THEN CASE WHEN %[4]s THEN %[7]s ELSE 'done' END
-				WHEN was IS NULL THEN CASE WHEN now[:%[3]d] <> became THEN 'a later commit has changed this new row' END
+				WHEN was IS NULL THEN CASE WHEN now[:%[3]d] <> became THEN 'this new row has changed since' END
 				%[5]s END AS conflict
 		FROM (%[6]s OFFSET 0) r OFFSET 0) p WHERE conflict IS DISTINCT FROM 'done' AND (conflict IS NOT NULL OR next IS DISTINCT FROM now);
 		ANALYZE %[1]s`, m.temp("plan"), merged, m.known, gone, overwritten, present, literal(m.goneReason()))
@@ -168,7 +179,7 @@ func (m *merge) planSQL() string {
 
 func (m *merge) goneReason() string {
 	if m.key == nil {
-		return "a later commit has changed or deleted it"
+		return "it has been changed or deleted since"
 	}
 	return "a later commit has deleted it"
 }
@@ -176,12 +187,12 @@ func (m *merge) goneReason() string {
 // The columns that next has besides the table's own.
 const idColumn, isNewColumn = `"holdfast id"`, `"holdfast is new"`
 
-// nextSQL gives a column that was added since its default.
+// nextSQL gives a column that was added since the value that the other rows got, or else its default.
 func (m *merge) nextSQL() string {
 	values := list(m.stored, func(i int, c column) string {
 		value := c.cast(element("next", i))
-		if i > m.known && c.Default != "" && !c.fromSequence() {
-			value = "CASE WHEN tid IS NULL THEN " + c.cast(c.Default) + " ELSE " + value + " END"
+		if initial := cmp.Or(c.Missing, c.Default); i > m.known && initial != "" && !c.fromSequence() {
+			value = "CASE WHEN tid IS NULL THEN " + c.cast(initial) + " ELSE " + value + " END"
 		}
 		return value + " AS " + c.Name
 	})

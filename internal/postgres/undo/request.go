@@ -18,6 +18,7 @@ type Request struct {
 	Database, DeletesFrom, UpdatesOf string
 
 	Tables, ExcludeTables []string
+	ExcludeColumns        []string // whose updates stay
 	SkipConflicts         bool
 	Partial               bool // go on although Plan.NotUndone has entries
 }
@@ -54,11 +55,13 @@ func (q Request) Check() error {
 
 func (q Request) isSeries() bool { return q.LastXID != 0 }
 
-// isNamed reports whether a user's name means r. The schema, quotes and capitals are optional.
-func (r relation) isNamed(name string) bool {
+// fits reports whether a user's text means a qualified name. Its first parts, quotes and capitals are optional.
+func fits(name, typed string) bool {
 	plain := func(name string) string { return "." + strings.ToLower(strings.ReplaceAll(name, `"`, "")) }
-	return strings.HasSuffix(plain(r.Name), plain(name))
+	return strings.HasSuffix(plain(name), plain(typed))
 }
+
+func (r relation) isNamed(typed string) bool { return fits(r.Name, typed) }
 
 // selects reports whether the request covers a table, which may be a partition of root.
 func (q Request) selects(table, root relation) bool {
@@ -158,11 +161,15 @@ func (p Plan) Obstacle(q Request) error {
 		flags = append(flags, "--partial")
 	}
 	isSettled := p.ConflictCount() == 0 && (len(p.NotUndone) == 0 || p.UndoneBy != 0)
+	hint := ""
+	if !q.SkipConflicts && slices.ContainsFunc(p.Conflicts, func(c Conflict) bool { return strings.HasPrefix(c.Reason, changedLater) }) {
+		hint = "\nIf a column only records the time of the last change, --exclude-column NAME keeps it and restores the others"
+	}
 	switch {
 	case p.Changes() && len(flags) == 0, !p.Changes() && isSettled:
 		return nil
 	case !p.Changes():
-		return refuse("nothing was changed, because nothing else of %s can be undone: to look at the earlier state, use `holdfast database restore --as`", p.Subject())
+		return refuse("nothing was changed, because nothing more of %s can be undone as things are: to look at the earlier state, use `holdfast database restore --as`%s", p.Subject(), hint)
 	}
-	return refuse("nothing was changed: to undo only the rest, add %s", strings.Join(flags, " "))
+	return refuse("nothing was changed: to undo only the rest, add %s%s", strings.Join(flags, " "), hint)
 }

@@ -88,6 +88,10 @@ func (u *Undo) classify(ctx context.Context, d *schemaDiff) error {
 	for _, e := range d.dumps[after].Entries {
 		later[e.Key()], titles[e.Title] = append(later[e.Key()], e), true
 	}
+	var schemas []string
+	if err := u.live.admin.QueryRow(ctx, "SELECT ARRAY(SELECT nspname::text FROM pg_namespace)").Scan(&schemas); err != nil {
+		return fmt.Errorf("list the schemas: %w", err)
+	}
 	isRenamed := map[int]bool{}
 	for _, e := range d.dumps[before].Entries {
 		d.entries[e.ID] = e
@@ -96,14 +100,18 @@ func (u *Undo) classify(ctx context.Context, d *schemaDiff) error {
 			d.dropped[e.ID] = !isOfRenamed
 			if titles[e.Title] && !u.relationOf(e).isTable() {
 				u.notUndone("the replacement of the %s", describeEntry(e))
-				d.barred[e.ID] = true
+				d.barred[e.ID] = !e.Is("SCHEMA")
+			}
+			if e.Is("SCHEMA") && slices.Contains(schemas, strings.TrimPrefix(e.Title, "SCHEMA - ")) { // its contents go into the new one
+				d.dropped[e.ID] = false
 			}
 			continue
 		}
 		next := later[e.Key()][0]
 		later[e.Key()], isRenamed[e.ID] = later[e.Key()][1:], next.Title != e.Title
 		was, is := d.texts[before][e.ID], d.texts[after][next.ID]
-		if was != is && u.relationOf(e).isTable() {
+		lostColumn := u.relationOf(e).DroppedColumns != u.copies[after].catalog[e.OID].DroppedColumns // a new one may look the same
+		if u.relationOf(e).isTable() && (was != is || lostColumn) {
 			columns, checks, err := u.planRepair(ctx, d, e)
 			if err != nil {
 				return fmt.Errorf("compare the columns of %s: %w", u.relationOf(e).Name, err)
@@ -183,7 +191,8 @@ func (u *Undo) chooseEntries(d *schemaDiff) error {
 		switch name := u.live.catalog[r.OID].Name; {
 		case r.OID == 0 || isDone || unwanted[e.ID]:
 		case d.dropped[e.ID] && inUse[r.Name] && r.isTable():
-			return refuse("another table has the name %s now: rename or drop it, or add --exclude-table %[1]s", r.Name)
+			return refuse("another table has the name %s now. Add --exclude-table %[1]s, drop it, or move it away with its indexes and sequences:\n"+
+				"  CREATE SCHEMA IF NOT EXISTS aside; ALTER TABLE %[1]s SET SCHEMA aside;", r.Name)
 		case d.dropped[e.ID] && inUse[r.Name] && !d.barred[e.ID]:
 			u.notUndone("the dropped %s, because its name is in use", describeEntry(e))
 			d.barred[e.ID] = true

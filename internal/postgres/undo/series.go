@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -122,18 +123,19 @@ func (u *Undo) chooseSeries(ctx context.Context) error {
 	ofLead := slices.DeleteFunc(slices.Clone(u.lineages), func(l *lineage) bool { return byFile[l.file()].Root != lead.OID || byFile[l.file()].Kind != "r" })
 	members, suspects := map[uint32]bool{}, map[*lineage]bool{}
 	if u.request.UpdatesOf != "" {
-		changed, err := u.changedColumns(ctx, lead, ofLead)
+		changed, columns, err := u.changedColumns(ctx, lead, ofLead)
 		if err != nil {
 			return err
 		}
-		members, suspects = likeMostUpdates(changed)
+		members, suspects = likeMostUpdates(changed, columns, u.tablesByTransaction(byFile))
+		u.noteOtherUpdates(lead, changed, columns, func(l *lineage) bool { return members[l.xids[0]] || suspects[l] })
 	}
 	for _, l := range ofLead {
 		if u.request.DeletesFrom != "" && l.current.Item == 0 {
 			members[l.xids[len(l.xids)-1]] = true
 		}
 	}
-	if len(members)+len(suspects) == 0 {
+	if len(members) == 0 && !slices.Contains(slices.Collect(maps.Values(suspects)), true) {
 		return refuse("no transaction from %d to %d made such a change to %s: copy the command that `holdfast changes` prints", u.request.XID, u.request.LastXID, lead.Name)
 	}
 	u.xids = sortedKeys(members)
@@ -195,49 +197,106 @@ func (u *Undo) traceMembers(members map[uint32]bool, suspects map[*lineage]bool)
 	u.lineages = nil
 }
 
-// likeMostUpdates finds the columns that most updates changed. members are the transactions that
-// changed all of those in a row by themselves. suspects are such rows that had several writers.
-// changed has a letter for each column, which is 'x' if its value differs.
-func likeMostUpdates(changed map[*lineage]string) (members map[uint32]bool, suspects map[*lineage]bool) {
-	counts, usual := map[string]int{}, ""
-	for _, columns := range changed {
-		if strings.Contains(columns, "x") {
-			counts[columns]++
+// tablesByTransaction returns the tables that each transaction changed.
+func (u *Undo) tablesByTransaction(byFile map[uint32]relation) map[uint32][]uint32 {
+	tables := map[uint32][]uint32{}
+	for _, l := range u.lineages {
+		if table := byFile[l.file()]; table.isTable() {
+			for _, xid := range l.xids {
+				tables[xid] = appendNew(tables[xid], table.Root)
+			}
 		}
 	}
-	for _, columns := range sortedKeys(counts) {
-		if counts[columns] > counts[usual] {
-			usual = columns
+	return tables
+}
+
+// columnSet has a letter for each column, which is 'x' if the column is in the set.
+type columnSet string
+
+func (s columnSet) includes(other columnSet) bool {
+	for i := range other {
+		if other[i] == 'x' && s[i] != 'x' {
+			return false
+		}
+	}
+	return true
+}
+
+func (s columnSet) of(columns []column) (chosen []column) {
+	for i, c := range columns {
+		if s[i] == 'x' {
+			chosen = append(chosen, c)
+		}
+	}
+	return chosen
+}
+
+// likeMostUpdates finds the columns that most updates changed. members are the transactions that
+// changed all of those in a row by themselves. A script changes fewer where a value was right already.
+// So a transaction that changed only some is a member too, unless it wrote to other tables than the
+// members, or changed only times. suspects are such rows that had several writers.
+func likeMostUpdates(changed map[*lineage]columnSet, columns []column, tables map[uint32][]uint32) (members map[uint32]bool, suspects map[*lineage]bool) {
+	counts, usual := map[columnSet]int{}, columnSet("")
+	for _, set := range changed {
+		counts[set]++
+	}
+	for _, set := range sortedKeys(counts) {
+		if counts[set] > counts[usual] {
+			usual = set
 		}
 	}
 	members, suspects = map[uint32]bool{}, map[*lineage]bool{}
-	for l, columns := range changed {
-		isLike := usual != ""
-		for i := range usual {
-			isLike = isLike && (usual[i] != 'x' || columns[i] == 'x')
-		}
-		if isLike && len(l.xids) == 1 {
+	usualTables := map[uint32]bool{}
+	for l, set := range changed {
+		if len(l.xids) == 1 && set.includes(usual) {
 			members[l.xids[0]] = true
-		} else if isLike {
-			suspects[l] = true
+			for _, table := range tables[l.xids[0]] {
+				usualTables[table] = true
+			}
+		}
+	}
+	for l, set := range changed {
+		overlaps := slices.ContainsFunc(set.of(columns), func(c column) bool { return !c.isTime() && slices.Contains(usual.of(columns), c) })
+		switch {
+		case len(l.xids) > 1:
+			suspects[l] = overlaps || set.includes(usual)
+		case overlaps && usual.includes(set) && !slices.ContainsFunc(tables[l.xids[0]], func(table uint32) bool { return !usualTables[table] }):
+			members[l.xids[0]] = true
 		}
 	}
 	return members, suspects
 }
 
-// changedColumns compares the rows that exist in both copies, by a hash of each value.
-func (u *Undo) changedColumns(ctx context.Context, lead relation, rows []*lineage) (map[*lineage]string, error) {
+// noteOtherUpdates names the updates of the lead table that do not count as part of the series.
+func (u *Undo) noteOtherUpdates(lead relation, changed map[*lineage]columnSet, columns []column, counts func(*lineage) bool) {
+	rows, others := 0, map[string]bool{}
+	for l, set := range changed {
+		if counts(l) {
+			continue
+		}
+		rows++
+		for _, c := range set.of(columns) {
+			others[c.Name] = true
+		}
+	}
+	if rows > 0 {
+		u.plan.Notes = append(u.plan.Notes, fmt.Sprintf("Other transactions of that time changed %s in %s, which stays (rows: %d).", strings.Join(sortedKeys(others), ", "), lead.Name, rows))
+	}
+}
+
+// changedColumns compares the rows that exist in both copies, by a hash of each value. It leaves out the equal ones.
+func (u *Undo) changedColumns(ctx context.Context, lead relation, rows []*lineage) (map[*lineage]columnSet, []column, error) {
 	rows = slices.DeleteFunc(rows, func(l *lineage) bool { return l.origin.Item == 0 || l.current.Item == 0 })
 	var columns [2][]column
 	for s, c := range u.copies {
 		d, err := readDetails(ctx, c.admin, lead.OID)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		columns[s] = d.Columns
 	}
 	if !slices.Equal(columns[before], columns[after]) {
-		return nil, refuse("the columns of %s changed during the series: undo the parts before and after that change separately", lead.Name)
+		return nil, nil, refuse("the columns of %s changed during the series: undo the parts before and after that change separately", lead.Name)
 	}
 	var hashes [2]map[xlog.Place][]int64
 	for s, c := range u.copies {
@@ -247,13 +306,13 @@ func (u *Undo) changedColumns(ctx context.Context, lead relation, rows []*lineag
 		}
 		var err error
 		if hashes[s], err = c.hashRows(ctx, lead, columns[s], places); err != nil {
-			return nil, fmt.Errorf("compare the rows of %s: %w", lead.Name, err)
+			return nil, nil, fmt.Errorf("compare the rows of %s: %w", lead.Name, err)
 		}
 	}
-	changed := map[*lineage]string{}
+	changed := map[*lineage]columnSet{}
 	for _, l := range rows {
 		was, is := hashes[before][l.origin], hashes[after][l.current]
-		if was == nil || is == nil {
+		if was == nil || is == nil || slices.Equal(was, is) {
 			continue
 		}
 		letters := []byte(strings.Repeat("-", len(was)))
@@ -262,9 +321,9 @@ func (u *Undo) changedColumns(ctx context.Context, lead relation, rows []*lineag
 				letters[i] = 'x'
 			}
 		}
-		changed[l] = string(letters)
+		changed[l] = columnSet(letters)
 	}
-	return changed, nil
+	return changed, columns[before], nil
 }
 
 func (c *openCopy) hashRows(ctx context.Context, root relation, columns []column, places []xlog.Place) (map[xlog.Place][]int64, error) {

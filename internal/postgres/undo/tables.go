@@ -120,8 +120,29 @@ func (u *Undo) stageTable(ctx context.Context, table relation) error {
 		}
 	}
 	u.merges = append(u.merges, m)
-	_, err = u.live.writer.Exec(ctx, m.diffSQL())
-	return err
+	m.continues = slices.ContainsFunc(u.xids, func(xid uint32) bool { return u.found.undone[undonePart{xid, someRowsPart(table.OID)}] != 0 })
+	if _, err := u.live.writer.Exec(ctx, m.diffSQL()); err != nil {
+		return err
+	}
+	return u.excludeColumns(ctx, m)
+}
+
+func (u *Undo) excludeColumns(ctx context.Context, m *merge) error {
+	for i, c := range m.stored[:m.known] {
+		name := m.table.Name + "." + c.Name
+		u.columns = append(u.columns, name)
+		if !slices.ContainsFunc(u.request.ExcludeColumns, func(typed string) bool { return fits(name, typed) }) {
+			continue
+		}
+		tag, err := u.live.writer.Exec(ctx, m.excludeSQL(i+1))
+		if err != nil {
+			return err
+		}
+		if tag.RowsAffected() > 0 {
+			m.narrowed, u.plan.LeftOut = true, append(u.plan.LeftOut, "the updates of "+name)
+		}
+	}
+	return nil
 }
 
 func (u *Undo) stageSide(ctx context.Context, m *merge, s side, columns []column) error {
@@ -152,6 +173,11 @@ func (u *Undo) stageSide(ctx context.Context, m *merge, s side, columns []column
 
 // checkNames refuses a name in the request that fits none of the transaction's tables.
 func (u *Undo) checkNames() error {
+	for _, typed := range u.request.ExcludeColumns {
+		if len(u.columns) > 0 && !slices.ContainsFunc(u.columns, func(name string) bool { return fits(name, typed) }) {
+			return refuse("no table that %s changed has a column named %s: check --exclude-column", u.plan.Subject(), typed)
+		}
+	}
 	for _, name := range slices.Concat(u.request.Tables, u.request.ExcludeTables) {
 		if slices.ContainsFunc(u.involved, func(r relation) bool { return r.isNamed(name) }) || len(u.plan.AlreadyUndone) > 0 {
 			continue

@@ -61,6 +61,7 @@ type work struct {
 	blocks    []string   // the tables that steps lock
 	parts     []string   // what steps take back; see marker
 	involved  []relation // the tables that a request may name
+	columns   []string   // likewise, each with its table
 }
 
 // New begins an undo. cluster is a superuser's session on the primary. The caller must call Close.
@@ -99,9 +100,11 @@ func (u *Undo) hasUnknownFiles() bool {
 
 func (u *Undo) connect(ctx context.Context) (err error) {
 	var name string
-	err = u.cluster.QueryRow(ctx, "SELECT datname::text FROM pg_database WHERE oid = $1", u.trace.database).Scan(&name)
-	if errors.Is(err, pgx.ErrNoRows) {
-		return refuse("the database of transaction %d was dropped since: see `holdfast database restore`", u.request.XID)
+	var isClosed bool
+	err = u.cluster.QueryRow(ctx, "SELECT datname::text, datconnlimit = 0 FROM pg_database WHERE oid = $1", u.trace.database).Scan(&name, &isClosed)
+	if errors.Is(err, pgx.ErrNoRows) || isClosed {
+		return refuse("the database of transaction %d was dropped, closed or restored since, and an undo cannot reach back past that. "+
+			"To get the earlier rows, run `holdfast database restore NAME --before-xid %[1]d --as OTHER`", u.request.XID)
 	} else if err != nil {
 		return fmt.Errorf("look up the database: %w", err)
 	}
