@@ -19,7 +19,7 @@ func (a *agent) newPatcher() *patcher.Patcher {
 	return patcher.New(patcher.Options{
 		Node: a.Config.Node, StateDir: a.Config.State, BinDir: a.Options.BinDir, Root: os.Geteuid() == 0,
 		Agent: admin.Client{Socket: api.AdminSocket(a.Config.Run)}, Alarms: a.Alarms, Log: a.Log,
-		ServerReplaced: a.inst.ServerReplaced, LoadExtensions: a.inst.LoadExtensions, Undoing: a.undo.Working,
+		ServerReplaced: a.inst.ServerReplaced, LoadExtensions: a.inst.LoadExtensions, Undoing: a.undo.Working, HasRunningJob: a.inst.HasRunningJob,
 		Window: func() (string, bool) {
 			v := a.obs.Latest()
 			return v.ClusterState.Settings.Values[patching.Setting], v.Known

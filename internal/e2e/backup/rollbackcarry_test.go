@@ -107,3 +107,18 @@ func TestRollbackWithLockedAndOldValues(t *testing.T) {
 		t.Errorf("with --old-values, the sequence gives out %s", got)
 	}
 }
+
+// PostgreSQL 15 can replay such a sequence without its row.
+func TestRollbackWithANewUnloggedSequence(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	c := newOrders(t, clustertest.Options{Nodes: []string{"a"}})
+	c.fillOrders()
+	c.Primary().Exec("postgres", "CREATE UNLOGGED TABLE public.cache (id serial)")
+	target := c.deleteOrders()
+	c.Primary().Exec("postgres", "INSERT INTO public.cache DEFAULT VALUES")
+	done := c.rollBack(c.Primary(), target, "--yes")
+	c.wantOrders(100, "degraded")
+	if _, err := c.Primary().Query("postgres", "SELECT nextval('public.cache_id_seq')"); err != nil {
+		c.wantText(fmt.Sprint(done.NotCarried), "cache_id_seq (it cannot be read)")
+	}
+}

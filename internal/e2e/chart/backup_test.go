@@ -71,10 +71,17 @@ func TestClusterRollback(t *testing.T) {
 	r.awaitBackup()
 	l := r.startLoad(r.uri())
 	l.Stop()
-	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
-	if _, err := query[int64](l.uri, "DELETE FROM writes RETURNING 1::bigint"); err != nil {
-		t.Fatal(err)
+	deleteAll := func() (xid string) {
+		xids, err := query[string](l.uri, "WITH gone AS (DELETE FROM writes) SELECT txid_current()::text")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return xids[0]
 	}
+	r.holdfast("db-1", "undo", deleteAll(), "--yes")
+	l.verify(l.uri)
+	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
+	deleteAll()
 	r.holdfast("db-1", "cluster", "rollback", target, "--yes")
 	l.verify(l.uri)
 	r.await("a failover to be ready", func(s api.Status) bool { return s.FailoverReady && len(s.S) == 2 })

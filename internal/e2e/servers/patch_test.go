@@ -123,6 +123,8 @@ func (c *patchedCluster) obstacles(t *testing.T) {
 	must(t, err)
 	must(t, open.Exec(t.Context(), "BEGIN; SELECT 1").Close())
 	first.Shell(t, "systemctl stop locker")
+	awaitOutput(t, primary, "holdfast status --json", primary.Name+" has put its turn off: a client is in a dump, an index build or a long transaction")
+	must(t, open.Exec(t.Context(), "SET LOCAL application_name = 'holdfast test'").Close()) // it now only keeps the proxy from draining
 	awaitOutput(t, primary, "holdfast status --json", primary.Name+" has put its turn off: switch over: not started")
 	c.requirePrevious(t, primary)
 	must(t, open.Exec(t.Context(), "COMMIT").Close())

@@ -129,6 +129,9 @@ func advance(s Sequence, successors []Sequence) (_ Sequence, problem string) {
 	if s.IsUnread {
 		return s, "it cannot be read"
 	}
+	if !slices.ContainsFunc(successors, func(now Sequence) bool { return now.OID == s.OID }) {
+		problem = "dropped and created again since" // its own last value is gone
+	}
 	for _, now := range successors {
 		switch {
 		case now.IsUnread:

@@ -18,6 +18,7 @@ func TestAdvance(t *testing.T) {
 		"called once":            {Sequence{Last: 1, Min: 1, Max: 100}, []Sequence{at(1)}, 1, false},
 		"beyond the bounds":      {up, []Sequence{at(101)}, 33, true},
 		"dropped":                {up, nil, 33, true},
+		"dropped and made again": {up, []Sequence{{OID: 7, Last: 41, IsCalled: true}}, 41, true},
 		"locked":                 {up, []Sequence{{IsUnread: true}}, 33, true},
 		"renamed and made again": {up, []Sequence{at(50), at(41)}, 50, false},
 	} {

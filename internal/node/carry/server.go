@@ -108,7 +108,7 @@ func readSequences(ctx context.Context, admin *pgx.Conn, database string, withVa
 	for i := range all { // one transaction each, or their locks might not fit
 		s := &all[i]
 		err := c.QueryRow(ctx, "SELECT last_value, is_called FROM "+s.Name, pgx.QueryExecModeExec).Scan(&s.Last, &s.IsCalled)
-		if err != nil && refusal(err) == "" {
+		if err != nil && refusal(err) == "" && !errors.Is(err, pgx.ErrNoRows) { // replay can leave an unlogged one without its row
 			return nil, err
 		}
 		s.IsUnread = err != nil

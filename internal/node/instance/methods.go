@@ -172,6 +172,9 @@ func (i *Instance) HasFreeConnection(ctx context.Context) (free bool, err error)
 func (i *Instance) LongTransactions(ctx context.Context) ([]string, error) {
 	return i.databases.LongTransactions(ctx)
 }
+func (i *Instance) HasRunningJob(ctx context.Context) (bool, error) {
+	return i.databases.HasRunningJob(ctx)
+}
 func (i *Instance) Subscriptions(ctx context.Context) ([]string, error) {
 	return i.databases.Subscriptions(ctx)
 }

@@ -33,6 +33,7 @@ type Options struct {
 	ServerReplaced func() bool
 	Undoing        func() bool
 	Importing      func(context.Context) (bool, error)
+	HasRunningJob  func(context.Context) (bool, error)
 	// LoadExtensions names a library that the running server cannot load, or returns "".
 	LoadExtensions func(context.Context) (string, error)
 }
@@ -167,7 +168,7 @@ func (p *Patcher) inability() string {
 	case !aptguard.HasUnit("/"):
 		return "lacks the unit " + packaging.PatchUnitName
 	case p.server.Held:
-		return "has its packages on hold in apt"
+		return "has its packages on hold in apt, until `apt-mark unhold`"
 	}
 	return ""
 }

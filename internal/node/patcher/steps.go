@@ -125,6 +125,9 @@ func (p *Patcher) carryOut(ctx context.Context, s api.Status) error {
 			return errors.New(strings.TrimSuffix(loss, "."))
 		}
 	}
+	if p.endsRunningJob(ctx, action) {
+		return errors.New("a client is in a dump, an index build or a long transaction there")
+	}
 	switch action {
 	case patching.SwitchOver:
 		return p.switchOver(ctx, s)
@@ -133,6 +136,16 @@ func (p *Patcher) carryOut(ctx context.Context, s api.Status) error {
 	default:
 		return p.restart(ctx)
 	}
+}
+
+// endsRunningJob reports whether a step would lead to the end of a client's job on this member. After the
+// window, new packages under the old server are worse than that. A server that does not answer has no job.
+func (p *Patcher) endsRunningJob(ctx context.Context, action patching.Action) bool {
+	if p.opening == "" && action != patching.SwitchOver || p.server.Incomplete {
+		return false
+	}
+	running, _ := p.o.HasRunningJob(ctx)
+	return running
 }
 
 // begin stores that this member must pass a check before another takes its turn.

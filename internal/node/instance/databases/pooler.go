@@ -76,6 +76,18 @@ func (db *Databases) LongTransactions(ctx context.Context) (addresses []string, 
 	return addresses, err
 }
 
+// HasRunningJob reports whether a client is in a dump, an index build, or a transaction that is older than 5 s.
+func (db *Databases) HasRunningJob(ctx context.Context) (running bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
+	defer cancel()
+	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name !~ '^holdfast'
+			AND (xact_start < now() - interval '5 s' OR application_name IN ('pg_dump', 'pg_dumpall', 'pg_restore')
+				OR pid IN (SELECT pid FROM pg_stat_progress_create_index)))`).Scan(&running)
+	})
+	return running, err
+}
+
 // Subscriptions names the subscriptions of all databases.
 func (db *Databases) Subscriptions(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
