@@ -219,6 +219,8 @@ func changeText(c changes.Change) string {
 		return "dropped the database " + c.Database
 	case c.Action == changes.DroppedColumn:
 		return "dropped the column " + c.Column + " of " + table
+	case c.Action == changes.DroppedIndexOrView:
+		return "dropped the index or view " + table
 	case c.Action != "" && c.EstimatedRows > 0:
 		return fmt.Sprintf("%s %s (about %s)", c.Action, table, rows(c.EstimatedRows))
 	case c.Action != "":

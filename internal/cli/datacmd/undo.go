@@ -60,6 +60,7 @@ func newUndoCmd(env command.Env) *cobra.Command {
 	flags.StringVar(&q.Database, "database", "", "for a series: the `database` that it changed")
 	flags.StringVar(&q.DeletesFrom, "deletes-from", "", "for a series: take the transactions that deleted from this `table`")
 	flags.StringVar(&q.UpdatesOf, "updates-of", "", "for a series: take the transactions that updated this `table` alike")
+	flags.StringArrayVar(&q.Columns, "column", nil, "with --updates-of: take the updates that changed this `column`; repeatable")
 	return cmd
 }
 

@@ -244,10 +244,31 @@ func TestUndoSeries(t *testing.T) {
 	f.both("UPDATE customers SET email = 'e42' WHERE id = 42")
 	xids = append(xids, f.mistake("UPDATE customers SET name = NULL WHERE id = 71"))
 	command = []string{"undo", xids[0] + ".." + xids[30], "--database", shop, "--updates-of", "customers"}
-	f.refused(command, "restore name, visits in 29 rows", "changed email in s.customers, which stays (rows: 2)", "(id)=(42): another commit changed it during the series", "(id)=(71): another commit")
+	f.refused(command, "restore name, visits in 29 rows", "in that time stay: email (rows: 2)", "(id)=(42): another commit changed it during the series", "(id)=(71): another commit")
 	f.undo(append(command[1:], "--skip-conflicts")...)
 	f.undo(xids[1])
 	f.undo(xids[30])
+	f.wantControl()
+
+	// The application updates more rows than the script, and some of the same.
+	all, ordinary = nil, nil
+	for id := 21; id <= 30; id++ {
+		others := []string{fmt.Sprint("UPDATE customers SET visits = 9 WHERE id = ", id+5), fmt.Sprint("UPDATE customers SET visits = 9 WHERE id = ", id+60)}
+		all, ordinary = append(append(all, fmt.Sprint("UPDATE customers SET name = 'bad' WHERE id = ", id)), others...), append(ordinary, others...)
+	}
+	first := f.mistake("SELECT 1")
+	f.sql(shop, all...)
+	f.sql(control, ordinary...)
+	command = []string{"undo", first + ".." + f.mistake("SELECT 1"), "--database", shop, "--updates-of", "customers"}
+	f.refused(command, "several kinds: visits (rows: 15)", "--column NAME")
+	if plan := f.undo(append(command[1:], "--column", "name")...); !plan.Complete || f.undo(append(command[1:], "--column", "name")...).UndoXID != 0 {
+		t.Errorf("with --column: %+v", plan)
+	}
+	f.wantControl()
+
+	f.both("CREATE INDEX by_name ON customers (name)")
+	f.mistake("DROP INDEX by_name")
+	f.undo(f.printed("dropped the index or view s.by_name in shop")[1])
 	f.wantControl()
 }
 
@@ -276,7 +297,10 @@ func TestDatabaseRestore(t *testing.T) {
 		t.Errorf("--as has left %s customers", got)
 	}
 
-	f.sql(shop, "RESET ROLE", "SELECT lo_create(78)")
+	late := []string{"role", "create", "late", "--read-only", "--database", shop}
+	f.primary.MustRun(late...)
+	f.wantText(f.primary.MustRun("database", "restore", shop, target, "--dry-run"), "need them again: late.")
+	want = describe(shop)
 	var done struct {
 		KeptAs string `json:"kept_as"`
 	}
@@ -286,6 +310,9 @@ func TestDatabaseRestore(t *testing.T) {
 		t.Errorf("the database is %s, want %s; the kept one is %s", got, want, describe(done.KeptAs))
 	}
 	f.primary.MustRun("database", "drop", done.KeptAs, "--yes")
+	f.primary.MustRun(late...)
+	f.sql(shop, "SET ROLE late", "SELECT count(*) FROM orders")
+	wantDump = f.dump(shop)
 
 	f.sql("postgres", "RESET ROLE", "CHECKPOINT")
 	f.primary.MustRun("database", "drop", shop, "--yes")

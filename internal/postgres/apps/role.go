@@ -49,8 +49,14 @@ func (s Server) CreateRole(ctx context.Context, n NewRole, also ...string) (Resu
 	if err != nil {
 		return Result{}, err
 	}
-	if exists && n.ReadOnly && r.Kind == kindReadOnly && !slices.Contains(r.Databases, d.Name) {
-		return s.extendReader(ctx, c, n.Name, d)
+	if exists && n.ReadOnly && r.Kind == kindReadOnly {
+		defaults, err := column(ctx, s, d.Name, "SELECT privilege_type FROM pg_default_acl, aclexplode(defaclacl) WHERE grantee = "+roleOID(n.Name))
+		if err != nil {
+			return Result{}, fmt.Errorf("list the default privileges: %w", err)
+		}
+		if len(defaults) == 0 || !slices.Contains(r.Databases, d.Name) {
+			return s.extendReader(ctx, c, n.Name, d)
+		}
 	}
 	if exists {
 		return s.keepRole(ctx, c, r, n)
@@ -76,7 +82,7 @@ func (s Server) CreateRole(ctx context.Context, n NewRole, also ...string) (Resu
 	return result, nil
 }
 
-// extendReader lets a read-only role read a further database, or one that was created again.
+// extendReader lets a read-only role read a further database, or one that was created again or restored to before its grants.
 func (s Server) extendReader(ctx context.Context, c Catalog, role string, d Database) (Result, error) {
 	grants, warnings, err := s.grantReading(ctx, role, d)
 	if err != nil {

@@ -24,6 +24,8 @@ const (
 	Truncated     Action = "truncated"
 	Rewrote       Action = "rewrote" // as in a change of a column's type
 	DroppedColumn Action = "dropped column"
+
+	DroppedIndexOrView Action = "dropped index or view" // Change.Table has its name
 )
 
 // A Change is what one transaction did to one table, or to a database if Table is empty.

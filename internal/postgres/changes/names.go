@@ -42,6 +42,12 @@ func (c class) isUsersTable() bool {
 	return c.oid >= firstUserOID && c.persistence != 't' && (c.kind == 'r' || c.kind == 'p')
 }
 
+// isUsersIndexOrView leaves out the indexes that REINDEX CONCURRENTLY drops.
+func (c class) isUsersIndexOrView() bool {
+	isTransient := strings.HasPrefix(c.name, "pg_toast_") || strings.Contains(c.name, "_ccold") || strings.Contains(c.name, "_ccnew")
+	return c.oid >= firstUserOID && c.persistence != 't' && strings.IndexByte("iIvm", c.kind) >= 0 && !isTransient
+}
+
 // Catalog is what a running server knows of a database. That of database 0 has the shared catalogs.
 type Catalog struct {
 	name    string

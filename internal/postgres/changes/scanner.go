@@ -138,6 +138,9 @@ func (s *Scanner) addCatalogChange(w *work, catalog catalogID, c *xlog.Contents)
 		w.dropsUnknownIn = database
 	case c.Op == xlog.RowDelete && was.isUsersTable():
 		w.actions = append(w.actions, action{Action: Dropped, database: database, table: was})
+	case c.Op == xlog.RowDelete && was.isUsersIndexOrView():
+		was.rows = 0
+		w.actions = append(w.actions, action{Action: DroppedIndexOrView, database: database, table: was})
 	case c.Op == xlog.RowUpdate && was.isUsersTable() && after != nil && is.file != was.file && is.tablespace == was.tablespace:
 		w.actions = append(w.actions, action{Action: Truncated, database: database, table: was, newFile: is.file})
 	}
@@ -201,6 +204,10 @@ func (w *work) settleActions(dropsFiles bool) {
 		if a.Action == Truncated && slices.ContainsFunc(w.created, func(c class) bool { return c.file == a.newFile }) {
 			w.actions[i].Action = Rewrote
 		}
+	}
+	isMinor := func(a action) bool { return a.Action == DroppedIndexOrView }
+	if slices.ContainsFunc(w.actions, func(a action) bool { return !isMinor(a) }) { // they go with their tables and columns
+		w.actions = slices.DeleteFunc(w.actions, isMinor)
 	}
 	if w.dropsUnknownIn != 0 && dropsFiles {
 		w.actions = append(w.actions, action{Action: Dropped, database: w.dropsUnknownIn, table: class{name: unknownRelation}})

@@ -3,6 +3,7 @@ package changes
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -73,22 +74,29 @@ func (s *Scanner) addToTimelines(w *work) {
 }
 
 // seriesIn returns the stretches with far more transactions than is usual in that many steps.
-// Each begins a step early, because its first transactions may not stand out yet.
+// Each goes on at both ends while the steps are busier than usual, and then for one more, because its first and last transactions may not stand out.
 func seriesIn(steps map[int]step, all int) (series []step) {
 	counts := make([]int, max(all-len(steps), 0))
 	for _, s := range steps {
 		counts = append(counts, s.transactions)
 	}
 	slices.Sort(counts)
-	usual, last := counts[len(counts)/2], 0
+	usual := counts[len(counts)/2]
+	edge := func(at, direction int) int {
+		for at += direction; 2*steps[at].transactions > 3*usual; {
+			at += direction
+		}
+		return at
+	}
+	last := math.MinInt / 2
 	for _, at := range slices.Sorted(maps.Keys(steps)) {
-		if steps[at].transactions <= seriesFactor*usual {
+		if steps[at].transactions <= seriesFactor*usual || at <= last {
 			continue
 		}
-		if len(series) == 0 || at-last > seriesPause+1 {
-			series, last = append(series, steps[at-1]), at-1
+		if first := edge(at, -1); first-last >= seriesPause {
+			series, last = append(series, step{}), first-1
 		}
-		for ; last < at; last++ {
+		for end := edge(at, 1); last < end; last++ {
 			series[len(series)-1] = series[len(series)-1].plus(steps[last+1])
 		}
 	}

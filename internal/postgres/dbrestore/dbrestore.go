@@ -186,6 +186,15 @@ func (r *Restore) inspectCopy(ctx context.Context) (err error) {
 	if r.present.OID == 0 {
 		r.plan.Warnings = append(r.plan.Warnings, "sequences go on from the target, so IDs that were given out after it will be given out again")
 	}
+	newer, err := column(ctx, r.cluster, `SELECT DISTINCT rolname::text FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
+		WHERE dbid = $1 AND dbid <> 0 AND deptype = 'a' AND rolname::text <> ALL ($2) ORDER BY 1`, r.present.OID, roles)
+	if err != nil {
+		return fmt.Errorf("look up the grants: %w", err)
+	}
+	if len(newer) > 0 {
+		r.plan.Warnings = append(r.plan.Warnings, "these roles got their rights on tables after the target, and need them again: "+strings.Join(newer, ", ")+
+			". For a read-only role, repeat `holdfast role create`")
+	}
 	missing, err := column(ctx, r.cluster, "SELECT name FROM unnest($1::text[]) name WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname::text = name) AND name <> $2 ORDER BY 1", roles, unprivileged.Role)
 	if err != nil {
 		return fmt.Errorf("look up the roles: %w", err)

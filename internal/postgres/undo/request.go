@@ -16,6 +16,8 @@ type Request struct {
 
 	// A series consists of the transactions from XID to LastXID that deleted from a table, or that updated it.
 	Database, DeletesFrom, UpdatesOf string
+	// Columns tell its updates from others. Without them, it is those that changed the same as most.
+	Columns []string
 
 	Tables, ExcludeTables []string
 	ExcludeColumns        []string // whose updates stay
@@ -47,6 +49,8 @@ func (q Request) Check() error {
 		return errors.New("a series needs --database, and either --deletes-from or --updates-of: copy the command that `holdfast changes` prints")
 	case !q.isSeries() && q.Database+q.DeletesFrom+q.UpdatesOf != "":
 		return errors.New("--database, --deletes-from and --updates-of describe a series, such as 7421..7899: to narrow one transaction, use --table")
+	case len(q.Columns) > 0 && q.UpdatesOf == "":
+		return errors.New("--column chooses among the updates of a series, so it needs --updates-of: to keep a column as it is, use --exclude-column")
 	case slices.Contains(q.Tables, ""), slices.Contains(q.ExcludeTables, ""):
 		return errors.New("the name of a table is empty")
 	}
@@ -164,6 +168,9 @@ func (p Plan) Obstacle(q Request) error {
 	hint := ""
 	if !q.SkipConflicts && slices.ContainsFunc(p.Conflicts, func(c Conflict) bool { return strings.HasPrefix(c.Reason, changedLater) }) {
 		hint = "\nIf a column only records the time of the last change, --exclude-column NAME keeps it and restores the others"
+	}
+	if !q.SkipConflicts && p.ConflictCount() > 0 && q.UpdatesOf != "" && len(q.Columns) == 0 {
+		hint = "\nTo take back one column in the rows that other commits changed too, name it with --column NAME"
 	}
 	switch {
 	case p.Changes() && len(flags) == 0, !p.Changes() && isSettled:

@@ -3,6 +3,7 @@ package undo
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -78,6 +79,11 @@ func (u *Undo) compareSchemas(ctx context.Context) error {
 	}
 	if err := u.chooseEntries(d); err != nil {
 		return err
+	}
+	for _, r := range u.copies[before].catalog.sorted(func(r relation) bool { return r.Kind == "i" && u.copies[after].catalog[r.OID].OID == 0 }) {
+		if !slices.Contains(slices.Collect(maps.Values(d.dropped)), true) && len(u.plan.NotUndone) == 0 && u.plan.UndoneBy == 0 { // pg_dump leaves an invalid one out
+			u.notUndone("the index %s, which was invalid by then, as after DROP INDEX CONCURRENTLY", r.Name)
+		}
 	}
 	return u.planSteps(ctx, d)
 }

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
@@ -123,12 +121,9 @@ func (u *Undo) chooseSeries(ctx context.Context) error {
 	ofLead := slices.DeleteFunc(slices.Clone(u.lineages), func(l *lineage) bool { return byFile[l.file()].Root != lead.OID || byFile[l.file()].Kind != "r" })
 	members, suspects := map[uint32]bool{}, map[*lineage]bool{}
 	if u.request.UpdatesOf != "" {
-		changed, columns, err := u.changedColumns(ctx, lead, ofLead)
-		if err != nil {
+		if members, suspects, err = u.chooseUpdates(ctx, lead, ofLead); err != nil {
 			return err
 		}
-		members, suspects = likeMostUpdates(changed, columns, u.tablesByTransaction(byFile))
-		u.noteOtherUpdates(lead, changed, columns, func(l *lineage) bool { return members[l.xids[0]] || suspects[l] })
 	}
 	for _, l := range ofLead {
 		if u.request.DeletesFrom != "" && l.current.Item == 0 {
@@ -139,6 +134,7 @@ func (u *Undo) chooseSeries(ctx context.Context) error {
 		return refuse("no transaction from %d to %d made such a change to %s: copy the command that `holdfast changes` prints", u.request.XID, u.request.LastXID, lead.Name)
 	}
 	u.xids = sortedKeys(members)
+	u.lead = lead.OID
 	u.traceMembers(members, suspects)
 	u.plan.Notes = append(u.plan.Notes, fmt.Sprintf("The series has every transaction of that time that made this kind of change to %s, also an ordinary one.", lead.Name))
 	return nil
@@ -172,12 +168,16 @@ func (u *Undo) traceMembers(members map[uint32]bool, suspects map[*lineage]bool)
 			continue
 		}
 		isDone := func(xid uint32) bool { return u.found.undone[undonePart{xid, rowsPart(table.Root)}] != 0 }
-		if i := slices.IndexFunc(own, isDone); i >= 0 {
-			u.noteUndone(own[i], rowsPart(table.Root), u.copies[before].catalog[table.Root].Name)
+		writers := own
+		if len(own) == 0 { // it went back with the rest of the series
+			writers = u.xids[:min(1, len(u.xids))]
+		}
+		if i := slices.IndexFunc(writers, isDone); i >= 0 {
+			u.noteUndone(writers[i], rowsPart(table.Root), u.copies[before].catalog[table.Root].Name)
 			continue
 		}
 		contested := len(own) < len(l.xids)
-		if contested && len(singly) < 5 {
+		if contested && len(singly) < 5 && (len(u.request.Columns) == 0 || table.Root != u.lead) {
 			singly = slices.Compact(append(singly, own...))
 		}
 		if contested && l.origin.Item == 0 && l.current.Item == 0 && table.isTable() {
@@ -195,165 +195,4 @@ func (u *Undo) traceMembers(members map[uint32]bool, suspects map[*lineage]bool)
 			strings.ReplaceAll(strings.Trim(fmt.Sprint(singly), "[]"), " ", ", ")))
 	}
 	u.lineages = nil
-}
-
-// tablesByTransaction returns the tables that each transaction changed.
-func (u *Undo) tablesByTransaction(byFile map[uint32]relation) map[uint32][]uint32 {
-	tables := map[uint32][]uint32{}
-	for _, l := range u.lineages {
-		if table := byFile[l.file()]; table.isTable() {
-			for _, xid := range l.xids {
-				tables[xid] = appendNew(tables[xid], table.Root)
-			}
-		}
-	}
-	return tables
-}
-
-// columnSet has a letter for each column, which is 'x' if the column is in the set.
-type columnSet string
-
-func (s columnSet) includes(other columnSet) bool {
-	for i := range other {
-		if other[i] == 'x' && s[i] != 'x' {
-			return false
-		}
-	}
-	return true
-}
-
-func (s columnSet) of(columns []column) (chosen []column) {
-	for i, c := range columns {
-		if s[i] == 'x' {
-			chosen = append(chosen, c)
-		}
-	}
-	return chosen
-}
-
-// likeMostUpdates finds the columns that most updates changed. members are the transactions that
-// changed all of those in a row by themselves. A script changes fewer where a value was right already.
-// So a transaction that changed only some is a member too, unless it wrote to other tables than the
-// members, or changed only times. suspects are such rows that had several writers.
-func likeMostUpdates(changed map[*lineage]columnSet, columns []column, tables map[uint32][]uint32) (members map[uint32]bool, suspects map[*lineage]bool) {
-	counts, usual := map[columnSet]int{}, columnSet("")
-	for _, set := range changed {
-		counts[set]++
-	}
-	for _, set := range sortedKeys(counts) {
-		if counts[set] > counts[usual] {
-			usual = set
-		}
-	}
-	members, suspects = map[uint32]bool{}, map[*lineage]bool{}
-	usualTables := map[uint32]bool{}
-	for l, set := range changed {
-		if len(l.xids) == 1 && set.includes(usual) {
-			members[l.xids[0]] = true
-			for _, table := range tables[l.xids[0]] {
-				usualTables[table] = true
-			}
-		}
-	}
-	for l, set := range changed {
-		overlaps := slices.ContainsFunc(set.of(columns), func(c column) bool { return !c.isTime() && slices.Contains(usual.of(columns), c) })
-		switch {
-		case len(l.xids) > 1:
-			suspects[l] = overlaps || set.includes(usual)
-		case overlaps && usual.includes(set) && !slices.ContainsFunc(tables[l.xids[0]], func(table uint32) bool { return !usualTables[table] }):
-			members[l.xids[0]] = true
-		}
-	}
-	return members, suspects
-}
-
-// noteOtherUpdates names the updates of the lead table that do not count as part of the series.
-func (u *Undo) noteOtherUpdates(lead relation, changed map[*lineage]columnSet, columns []column, counts func(*lineage) bool) {
-	rows, others := 0, map[string]bool{}
-	for l, set := range changed {
-		if counts(l) {
-			continue
-		}
-		rows++
-		for _, c := range set.of(columns) {
-			others[c.Name] = true
-		}
-	}
-	if rows > 0 {
-		u.plan.Notes = append(u.plan.Notes, fmt.Sprintf("Other transactions of that time changed %s in %s, which stays (rows: %d).", strings.Join(sortedKeys(others), ", "), lead.Name, rows))
-	}
-}
-
-// changedColumns compares the rows that exist in both copies, by a hash of each value. It leaves out the equal ones.
-func (u *Undo) changedColumns(ctx context.Context, lead relation, rows []*lineage) (map[*lineage]columnSet, []column, error) {
-	rows = slices.DeleteFunc(rows, func(l *lineage) bool { return l.origin.Item == 0 || l.current.Item == 0 })
-	var columns [2][]column
-	for s, c := range u.copies {
-		d, err := readDetails(ctx, c.admin, lead.OID)
-		if err != nil {
-			return nil, nil, err
-		}
-		columns[s] = d.Columns
-	}
-	if !slices.Equal(columns[before], columns[after]) {
-		return nil, nil, refuse("the columns of %s changed during the series: undo the parts before and after that change separately", lead.Name)
-	}
-	var hashes [2]map[xlog.Place][]int64
-	for s, c := range u.copies {
-		var places []xlog.Place
-		for _, l := range rows {
-			places = append(places, [2]xlog.Place{l.origin, l.current}[s])
-		}
-		var err error
-		if hashes[s], err = c.hashRows(ctx, lead, columns[s], places); err != nil {
-			return nil, nil, fmt.Errorf("compare the rows of %s: %w", lead.Name, err)
-		}
-	}
-	changed := map[*lineage]columnSet{}
-	for _, l := range rows {
-		was, is := hashes[before][l.origin], hashes[after][l.current]
-		if was == nil || is == nil || slices.Equal(was, is) {
-			continue
-		}
-		letters := []byte(strings.Repeat("-", len(was)))
-		for i := range was {
-			if was[i] != is[i] {
-				letters[i] = 'x'
-			}
-		}
-		changed[l] = columnSet(letters)
-	}
-	return changed, columns[before], nil
-}
-
-func (c *openCopy) hashRows(ctx context.Context, root relation, columns []column, places []xlog.Place) (map[xlog.Place][]int64, error) {
-	values := list(columns, func(_ int, col column) string {
-		return "coalesce(pg_catalog.hashtextextended(" + asText("t."+col.Name) + ", 0), 0)"
-	})
-	hashes := map[xlog.Place][]int64{}
-	for _, leaf := range c.catalog.leaves(root.OID) {
-		byTID := map[string]xlog.Place{}
-		for _, p := range places {
-			if p.Number == leaf.File {
-				byTID[fmt.Sprintf("(%d,%d)", p.Block, p.Item)] = p
-			}
-		}
-		if len(byTID) == 0 {
-			continue
-		}
-		if err := c.admit(ctx, leaf); err != nil {
-			return nil, err
-		}
-		var tid string
-		var row []int64
-		rows, _ := c.reader.Query(ctx, "SELECT t.ctid::text, ARRAY["+values+"] FROM ONLY "+leaf.Name+" t WHERE t.ctid = ANY ($1::text[]::tid[])", sortedKeys(byTID))
-		_, err := pgx.ForEachRow(rows, []any{&tid, &row}, func() error {
-			hashes[byTID[tid]] = slices.Clone(row)
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return hashes, nil
 }

@@ -124,6 +124,11 @@ func (u *Undo) stageTable(ctx context.Context, table relation) error {
 	if _, err := u.live.writer.Exec(ctx, m.diffSQL()); err != nil {
 		return err
 	}
+	if len(u.request.Columns) > 0 && table.OID == u.lead && m.key != nil {
+		if _, err := u.live.writer.Exec(ctx, m.settleSQL(u.request.namesColumn)); err != nil {
+			return err
+		}
+	}
 	return u.excludeColumns(ctx, m)
 }
 

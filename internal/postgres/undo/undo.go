@@ -37,6 +37,7 @@ type Undo struct {
 	trace    *trace
 	lineages []*lineage // of a series
 	xids     []uint32   // the transactions to undo
+	lead     uint32     // the table that defines a series
 	copies   [2]*openCopy
 	live     primary
 
