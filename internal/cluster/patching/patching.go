@@ -27,6 +27,8 @@ type Report struct {
 	Failed   string `json:"failed,omitempty"`    // the fault that has ended its turn; implies Begun
 	FailedIn string `json:"failed_in,omitempty"` // the Window.Opening of that fault
 
+	HasJob bool `json:"has_job,omitempty"` // in the window, a client runs a job that a switchover would end
+
 	Unable       string `json:"unable,omitempty"`        // why it cannot install packages, as a predicate
 	Operation    string `json:"operation,omitempty"`     // other work that only this member knows of
 	RefreshError string `json:"refresh_error,omitempty"` // why apt's lists have been out of date for a day

@@ -123,8 +123,12 @@ func (c *patchedCluster) obstacles(t *testing.T) {
 	must(t, err)
 	must(t, open.Exec(t.Context(), "BEGIN; SELECT 1").Close())
 	first.Shell(t, "systemctl stop locker")
-	awaitOutput(t, primary, "holdfast status --json", primary.Name+" has put its turn off: a client is in a dump, an index build or a long transaction")
+	awaitOutput(t, primary, "holdfast status --json", primary.Name+" has put its turn off: a client is running a job there")
+	second.Shell(t, `systemd-run -q --unit=report runuser -u postgres -- psql -h /run/holdfast/orders -U holdfast postgres -c 'SELECT pg_sleep(600)'`)
+	awaitOutput(t, second, `holdfast status --json | grep -c '"has_job": true'`, "2")
 	must(t, open.Exec(t.Context(), "SET LOCAL application_name = 'holdfast test'").Close()) // it now only keeps the proxy from draining
+	awaitOutput(t, primary, "holdfast status --json", "a client is running a job on "+second.Name)
+	second.Shell(t, "systemctl kill --signal=INT report")
 	awaitOutput(t, primary, "holdfast status --json", primary.Name+" has put its turn off: switch over: not started")
 	c.requirePrevious(t, primary)
 	must(t, open.Exec(t.Context(), "COMMIT").Close())

@@ -285,7 +285,7 @@ func TestDatabaseRestore(t *testing.T) {
 		return f.sql("postgres", `SELECT (datdba, encoding, datcollate, to_jsonb(d) -> 'daticulocale', to_jsonb(d) -> 'datlocale', datconnlimit, ARRAY(SELECT unnest(datacl)::text ORDER BY 1), shobj_description(oid, 'pg_database'),
 			ARRAY(SELECT (setrole, setconfig)::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY 1)) FROM pg_database d WHERE datname = '`+name+"'")
 	}
-	want, wantDump := describe(shop), f.dump(shop)
+	wantDump := f.dump(shop)
 	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 	f.mistake("DELETE FROM customers WHERE id > 2")
 
@@ -300,7 +300,7 @@ func TestDatabaseRestore(t *testing.T) {
 	late := []string{"role", "create", "late", "--read-only", "--database", shop}
 	f.primary.MustRun(late...)
 	f.wantText(f.primary.MustRun("database", "restore", shop, target, "--dry-run"), "need them again: late.")
-	want = describe(shop)
+	want := describe(shop)
 	var done struct {
 		KeptAs string `json:"kept_as"`
 	}

@@ -137,6 +137,9 @@ func (p *Patcher) observe(ctx context.Context) error {
 		p.deferral = deferral{}
 	}
 	r.Deferred = p.deferral.reason
+	if p.opening != "" {
+		r.HasJob, _ = p.o.HasRunningJob(ctx) // a server that does not answer has none
+	}
 	if r.Outdated() {
 		r.Operation = p.importing(ctx)
 	}

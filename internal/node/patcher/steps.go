@@ -126,7 +126,12 @@ func (p *Patcher) carryOut(ctx context.Context, s api.Status) error {
 		}
 	}
 	if p.endsRunningJob(ctx, action) {
-		return errors.New("a client is in a dump, an index build or a long transaction there")
+		return errors.New("a client is running a job there, such as a dump or a long transaction")
+	}
+	for _, m := range s.Members {
+		if action == patching.SwitchOver && m.Role == api.RoleStandby && m.Packages != nil && m.Packages.HasJob { // a promotion ends its sessions
+			return errors.New("a client is running a job on " + m.Node + ", such as a dump or a long transaction")
+		}
 	}
 	switch action {
 	case patching.SwitchOver:

@@ -76,13 +76,16 @@ func (db *Databases) LongTransactions(ctx context.Context) (addresses []string, 
 	return addresses, err
 }
 
-// HasRunningJob reports whether a client is in a dump, an index build, or a transaction that is older than 5 s.
+// HasRunningJob reports whether a client is in a dump, an index build, or a statement or transaction that is older
+// than 5 s. A script of short statements counts if one of PostgreSQL's own programs runs it.
 func (db *Databases) HasRunningJob(ctx context.Context) (running bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
 	err = db.sessions.WithSpare(ctx, func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name !~ '^holdfast'
-			AND (xact_start < now() - interval '5 s' OR application_name IN ('pg_dump', 'pg_dumpall', 'pg_restore')
+			AND (xact_start < now() - interval '5 s' OR state = 'active' AND query_start < now() - interval '5 s'
+				OR application_name IN ('pg_dump', 'pg_dumpall', 'pg_restore', 'vacuumdb', 'reindexdb', 'clusterdb')
+				OR application_name = 'psql' AND backend_start < now() - interval '5 s' AND (state = 'active' OR state_change > now() - interval '3 s')
 				OR pid IN (SELECT pid FROM pg_stat_progress_create_index)))`).Scan(&running)
 	})
 	return running, err
