@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"slices"
-	"sync"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
 	"github.com/holdfast-db/holdfast/internal/sqlite/localfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
+	"github.com/holdfast-db/holdfast/internal/sqlite/routine"
 	"github.com/holdfast-db/holdfast/internal/sys/fileops"
 )
 
@@ -22,11 +22,15 @@ type pin struct {
 	db   *dbfile.DB
 	file *localfile.File
 
-	mu sync.Mutex
+	mu routine.Lock // hold keeps it while Litestream closes
 	// at is Litestream's last local TXID when the WAL was pinned. It is 0 without a pin.
 	at uint64
 	// uploaded is the end of the last upload before the pin, if that is known.
 	uploaded dbfile.WALPosition
+}
+
+func newPin(db *dbfile.DB, file *localfile.File) pin {
+	return pin{db: db, file: file, mu: routine.NewLock()}
 }
 
 // hold reports whether Litestream can resume a stream that it has uploaded up to txid, and then pins the WAL.

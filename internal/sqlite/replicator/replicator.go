@@ -64,8 +64,8 @@ func openReplicator(ctx context.Context, set *Set, name string, file *localfile.
 	r := &Replicator{set: set, name: name, file: file, stalls: make(chan error, 1), stepNow: routine.NewSignal(), stop: func() {}, busy: routine.NewLock()}
 	r.checkpointed, _ = dbfile.CheckpointedRevision(file.Path)
 	r.db, err = dbfile.Open(ctx, file.Path)
+	r.pin = newPin(r.db, file)
 	if err == nil {
-		r.pin.db, r.pin.file = r.db, file
 		r.watchPath()
 	}
 	return r, err
