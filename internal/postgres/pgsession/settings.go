@@ -44,6 +44,13 @@ var unobtrusive = Settings{
 	"session_replication_role": "replica", // skips triggers and event triggers, except ENABLE ALWAYS
 }
 
+// Unlogged keeps a session's statements and errors out of the server log and of pg_stat_statements.
+// Only a superuser may set these, so another role needs them from ALTER ROLE.
+var Unlogged = Settings{
+	"log_min_messages": "panic", "log_min_error_statement": "panic", "log_statement": "none", "log_min_duration_statement": "-1",
+	"log_min_duration_sample": "-1", "log_transaction_sample_rate": "0", "pg_stat_statements.track": "none",
+}
+
 // AnyRole pins what a role without privileges may set.
 func AnyRole(major int) Settings { return merge(major, limits, results) }
 

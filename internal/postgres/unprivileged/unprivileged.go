@@ -18,16 +18,10 @@ import (
 // A member's pg_hba.conf admits it like the agent, and never over the network.
 const Role = "holdfast_undo"
 
-// createSQL also sets what only a superuser may set. Triggers do not fire, and no value reaches the log.
 const createSQL = `DO $$ BEGIN IF to_regrole('` + Role + `') IS NULL THEN CREATE ROLE ` + Role + `; END IF; END $$;
 ALTER ROLE ` + Role + ` LOGIN BYPASSRLS INHERIT NOSUPERUSER PASSWORD NULL;
 ALTER ROLE ` + Role + ` RESET ALL;
-DO $$ DECLARE s record; BEGIN
-	FOR s IN SELECT * FROM (VALUES ('session_replication_role', 'replica'), ('log_min_messages', 'panic'), ('log_min_error_statement', 'panic'),
-		('log_statement', 'none'), ('log_min_duration_statement', '-1'), ('log_min_duration_sample', '-1'), ('log_transaction_sample_rate', '0'),
-		('pg_stat_statements.track', 'none'), ('temp_file_limit', '-1'), ('lc_messages', 'C')) s (name, value) LOOP
-		EXECUTE format('ALTER ROLE ` + Role + ` SET %s = %L', s.name, s.value);
-	END LOOP;
+DO $$ BEGIN
 	EXECUTE format('GRANT CONNECT, TEMPORARY ON DATABASE %I TO ` + Role + `', current_database());
 END $$`
 
@@ -42,7 +36,12 @@ END $$`
 
 // Create makes the role. admin is a superuser's session in the database that the role will enter.
 func Create(ctx context.Context, admin *pgx.Conn) error {
-	if _, err := admin.Exec(ctx, resetSQL+";\n"+createSQL); err != nil {
+	statements := []string{resetSQL, createSQL}
+	// Only a superuser may set these. Triggers do not fire, and no value reaches the log.
+	for name, value := range pgsession.Unlogged.With("session_replication_role", "replica", "temp_file_limit", "-1", "lc_messages", "C") {
+		statements = append(statements, fmt.Sprintf("ALTER ROLE %s SET %s = '%s'", Role, name, value))
+	}
+	if _, err := admin.Exec(ctx, strings.Join(statements, ";\n")); err != nil {
 		return fmt.Errorf("create the role %s: %w", Role, err)
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/gateway"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 	"github.com/holdfast-db/holdfast/internal/postgres/hba"
 	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
 )
@@ -48,6 +49,7 @@ func HBAText(d AccessMode, user []string, alone bool) string {
 	fmt.Fprintf(&b, "local all %s peer map=%s\n", pgname.RoleRescue, identMap)
 	if d != AccessClosed {
 		fmt.Fprintf(&b, "local all %s peer map=%s\n", unprivileged.Role, identMap)
+		fmt.Fprintf(&b, "local all %s peer map=%s\n", explain.Role, identMap)
 	}
 	if !alone {
 		fmt.Fprintf(&b, "hostssl replication %s all cert map=%s\n", pgname.RoleReplication, identMap)
@@ -55,7 +57,7 @@ func HBAText(d AccessMode, user []string, alone bool) string {
 		fmt.Fprintf(&b, "hostssl postgres %s all cert map=%s\n", pgname.RoleReplication, identMap) // slot synchronization
 		b.WriteString(externalRules(d))
 	}
-	ours := strings.Join([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue, unprivileged.Role}, ",")
+	ours := strings.Join([]string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue, unprivileged.Role, explain.Role}, ",")
 	for _, how := range []string{"local %s %s reject\n", "host %s %s all reject\n"} {
 		fmt.Fprintf(&b, how, "replication", "all")
 		fmt.Fprintf(&b, how, "all", ours)

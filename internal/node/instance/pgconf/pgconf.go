@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/diskspace"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgenv"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
+	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
 )
@@ -207,9 +208,9 @@ func (cf *Config) IdentText() string {
 	var b strings.Builder
 	b.WriteString(WrittenHeader + "\n")
 	for _, u := range []string{"root", cf.User.Name} {
-		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleAgent)
-		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, pgname.RoleRescue)
-		fmt.Fprintf(&b, "%s %q %s\n", identMap, u, unprivileged.Role)
+		for _, role := range []string{pgname.RoleAgent, pgname.RoleRescue, unprivileged.Role, explain.Role} {
+			fmt.Fprintf(&b, "%s %q %s\n", identMap, u, role)
+		}
 	}
 	for _, role := range []string{pgname.RoleReplication, pgname.RoleRewind} {
 		for _, peer := range cf.AdmittedPeers() {
