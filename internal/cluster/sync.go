@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
@@ -149,12 +150,25 @@ func (m *machine) tellStall() {
 	stalled := short && m.now-m.sync.short >= m.cfg.Timing.Heartbeat && !m.merelySlow()
 	if stalled = m.trackBacklog() > m.cfg.Timing.SlowLimit() || stalled; stalled != m.alarms.has(alarm.Stalled) {
 		text := "commits are blocked waiting for " + m.steady().String()
-		if m.overloaded() {
+		if fenced := m.fencedStandbys(); fenced != "" {
+			text += ", and an operator has fenced " + fenced
+		} else if m.overloaded() {
 			text += ", probably because this host is overloaded"
 		}
 		m.alarm(alarm.Stalled, stalled, text)
 	}
 	m.alarm(alarm.Degraded, len(m.cluster.S) == 0 && m.sync.is(SSN{}), "no synchronous standby: new commits are on the primary only")
+}
+
+// fencedStandbys names those that commits wait for, or returns "".
+func (m *machine) fencedStandbys() string {
+	var names []string
+	for _, n := range m.cluster.Nodes {
+		if n.Fenced && slices.ContainsFunc(m.cluster.S, func(s Member) bool { return s.Node == n.ID }) {
+			names = append(names, string(n.ID))
+		}
+	}
+	return strings.Join(names, " and ")
 }
 
 // trackBacklog returns for at least how long commits have waited, although standbys may make progress.

@@ -124,5 +124,7 @@ func (h *historyLink) serveAdmin(ctx context.Context, q history.Request) history
 		})
 	}
 	asking.Wait()
-	return history.Merge(q, answers...)
+	p := history.Merge(q, answers...)
+	p.Age(time.Now())
+	return p
 }

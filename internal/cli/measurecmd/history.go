@@ -85,14 +85,15 @@ func newQueriesCmd(env command.Env) *cobra.Command {
 		agent  localnode.Agent
 		period archiveflags.Period
 		limit  int
+		plans  bool
 		asJSON bool
 	)
 	cmd := &cobra.Command{
 		Use:   "queries",
 		Short: "List the costliest statements, and those that became slower",
 		Long: `List the statements that took the most time in a period, on all members of this host's cluster. Then
-list those whose calls take at least twice as long as in the week before. Statements appear without
-their values. The members keep 14 days.`,
+list those whose calls take at least twice as long as in the week before, and those whose plans have
+changed. Statements appear without their values. The members keep 14 days.`,
 		Example: "  holdfast queries\n  holdfast queries --since \"yesterday 22:00\" --until 06:00 --limit 20",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			now := time.Now()
@@ -107,12 +108,13 @@ their values. The members keep 14 days.`,
 			if err != nil {
 				return err
 			}
-			return command.PrintJSONOrText(env.Stdout, asJSON, queriesJSON(r, limit), text.Ranking(r, now, limit))
+			return command.PrintJSONOrText(env.Stdout, asJSON, queriesJSON(r, limit), text.Ranking(r, now, limit, plans))
 		},
 	}
 	agent.Register(cmd)
 	period.Register(cmd, "24h")
 	cmd.Flags().IntVar(&limit, "limit", 10, "list this many `statements`")
+	cmd.Flags().BoolVar(&plans, "plans", false, "show each statement's plan")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
@@ -120,16 +122,17 @@ their values. The members keep 14 days.`,
 // rankedQueries is the JSON of `queries`.
 type rankedQueries struct {
 	history.Span
-	TotalS      float64             `json:"total_s"`
-	Statements  []history.Statement `json:"statements"`
-	Baseline    history.Span        `json:"baseline"`
-	Slower      []history.Slowdown  `json:"slower"`
-	UntotalledS float64             `json:"without_totals_s,omitempty"`
-	Missing     []string            `json:"missing,omitempty"`
+	TotalS      float64              `json:"total_s"`
+	Statements  []history.Statement  `json:"statements"`
+	Baseline    history.Span         `json:"baseline"`
+	Slower      []history.Slowdown   `json:"slower"`
+	PlanChanges []history.PlanChange `json:"plan_changes,omitempty"`
+	UntotalledS float64              `json:"without_totals_s,omitempty"`
+	Missing     []string             `json:"missing,omitempty"`
 }
 
 func queriesJSON(r history.Ranking, limit int) rankedQueries {
-	return rankedQueries{Span: r.Span, TotalS: history.TotalSeconds(r.Statements), Baseline: r.Baseline, UntotalledS: r.UntotalledS, Missing: r.Missing,
+	return rankedQueries{Span: r.Span, TotalS: history.TotalSeconds(r.Statements), Baseline: r.Baseline, UntotalledS: r.UntotalledS, Missing: r.Missing, PlanChanges: r.PlanChanges,
 		Statements: append([]history.Statement{}, r.Statements[:min(limit, len(r.Statements))]...),
 		Slower:     append([]history.Slowdown{}, r.Slower[:min(limit, len(r.Slower))]...)}
 }

@@ -136,9 +136,14 @@ func (a *assessor) typical(match func(Activity) bool) (s Session, sightings int,
 	var seen []Session
 	for _, list := range a.e.Activity {
 		for _, x := range list {
-			if match(x) {
-				seen = append(seen, Session{User: x.User, Application: x.Application, Database: x.Database, Client: x.Client, Statement: x.Statement})
+			if !match(x) {
+				continue
 			}
+			s := Session{User: x.User, Application: x.Application, Database: x.Database, Client: x.Client, Statement: x.Statement}
+			if IsPoolStatement(s.Statement) {
+				s.Statement = ""
+			}
+			seen = append(seen, s)
 		}
 	}
 	if len(seen) == 0 {

@@ -35,6 +35,7 @@ func Assess(e Evidence) Diagnosis {
 	a.traps()
 	a.symptoms()
 	a.whatIf()
+	a.clues()
 	a.leadWithAcute()
 	return a.d
 }

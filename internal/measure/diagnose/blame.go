@@ -132,6 +132,7 @@ func (a *assessor) suspectNeighbours() {
 	ownMBps := (page*pages/a.fullSpan() + deref(a.d.Rates.WALBytesPerS) + 2*deref(a.d.Rates.TempBytesPerS)) / 1e6
 	if all := deref(h.Data.MBps); all >= max(leastMBps, factor*ownMBps) {
 		v.Sentences[0] += fmt.Sprintf(" Other programs load the disk: it moves %s MB/s, and Postgres accounts for %s.", figure(all), figure(ownMBps))
+		a.d.Clues.DiskShared = true
 		v.Advice = "Find that program with iotop or pidstat -d, such as a copy or a backup. Slow it down, or move it to another disk or time."
 	}
 }

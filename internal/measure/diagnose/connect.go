@@ -179,12 +179,12 @@ func (e *ConnectError) Unwrap() error { return e.err }
 
 // connectError puts an error of a connect into words, with what to do next.
 func connectError(cfg *pgx.ConnConfig, err error) *ConnectError {
-	what, say := explain(cfg, err)
+	what, say := describeFailure(cfg, err)
 	addr := address(cfg)
 	return &ConnectError{Address: addr, What: what, text: fmt.Sprintf("connect to %s as %s: %s", addr, cfg.User, say), err: err}
 }
 
-func explain(cfg *pgx.ConnConfig, err error) (what Failure, say string) {
+func describeFailure(cfg *pgx.ConnConfig, err error) (what Failure, say string) {
 	if pe, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return explainRefusal(cfg, pe)
 	}

@@ -25,6 +25,7 @@ type Evidence struct {
 	OwnQuery time.Duration // sum of what our queries took
 	OwnXacts int           // transactions of ours between Begin and End
 
+	OwnLogins     int              // of the recording process
 	OwnRollbacks  int              // our failed queries
 	SamplesDenied bool             // the server refuses the sampling query
 	Progress      map[int]Progress // by pid, under light load
@@ -179,6 +180,7 @@ type HostCounters struct {
 	Throttled                *float64 // seconds for which the server's cgroup was held
 	Data, WAL                *DeviceCounters
 	RunQueue                 map[int]RunQueue // of the server's processes, by pid
+	Others                   map[int]Process  // the host's other processes, by pid
 }
 
 // RunQueue is a process's total wait for a CPU and the number of times it got one.
@@ -187,7 +189,7 @@ type RunQueue struct{ WaitNs, Runs int64 }
 // DeviceFacts say what a path lies on.
 type DeviceFacts struct {
 	Path, Device, FileSystem, Options string
-	Size, Free                        float64 // bytes of the file system; Size is 0 if unknown
+	Size, Free                        float64 // bytes of the file system, without its reserved blocks; Size is 0 if unknown
 }
 
 // DeviceCounters are those of /sys/block/…/stat, since boot.
@@ -198,4 +200,10 @@ type DeviceCounters struct {
 	Flushes, FlushMs float64
 	Bytes            float64
 	BusyMs, QueueMs  float64 // QueueMs: requests under way, integrated
+}
+
+// Process is one that does not belong to the server.
+type Process struct {
+	Name string
+	CPU  float64 // seconds since it began
 }

@@ -138,7 +138,7 @@ func (m *machine) device(path string) (DeviceFacts, string) {
 func (d *DeviceFacts) measureSpace() {
 	var fs unix.Statfs_t
 	if unix.Statfs(d.Path, &fs) == nil {
-		d.Size, d.Free = float64(fs.Blocks)*float64(fs.Bsize), float64(fs.Bavail)*float64(fs.Bsize)
+		d.Size, d.Free = float64(fs.Blocks-fs.Bfree+fs.Bavail)*float64(fs.Bsize), float64(fs.Bavail)*float64(fs.Bsize)
 	}
 }
 
@@ -243,8 +243,8 @@ func readNum(dir, file string) float64 {
 // counters reads everything that is a sum since boot.
 func (m *machine) counters(at time.Duration) HostCounters {
 	c := m.hostCounters(at)
-	c.RunQueue = map[int]RunQueue{}
-	c.Server, c.ServerKernel = m.serverCPU(c.RunQueue)
+	c.RunQueue, c.Others = map[int]RunQueue{}, map[int]Process{}
+	c.Server, c.ServerKernel = m.serverCPU(c.RunQueue, c.Others)
 	return c
 }
 
@@ -289,8 +289,8 @@ func parseThrottled(text string) *float64 {
 
 // serverCPU adds up the postmaster, its living children, and those that it
 // has buried, which the kernel adds to the postmaster's own account.
-// It also records the run queue counters of the living children in queues.
-func (m *machine) serverCPU(queues map[int]RunQueue) (seconds, inKernel *float64) {
+// It also records the run queue counters of the living children in queues, and all other processes in others.
+func (m *machine) serverCPU(queues map[int]RunQueue, others map[int]Process) (seconds, inKernel *float64) {
 	if _, ok := m.stat(m.postmaster); !ok {
 		return nil, nil
 	}
@@ -301,7 +301,11 @@ func (m *machine) serverCPU(queues map[int]RunQueue) (seconds, inKernel *float64
 	var user, kernel float64
 	for _, p := range all {
 		s, err := p.Stat()
-		if err != nil || s.PID != m.postmaster && s.PPID != m.postmaster {
+		if err != nil {
+			continue
+		}
+		if s.PID != m.postmaster && s.PPID != m.postmaster {
+			others[s.PID] = Process{s.Comm, s.CPUTime()}
 			continue
 		}
 		user += float64(s.UTime) + float64(s.CUTime)

@@ -11,6 +11,7 @@ func Join(first, second Evidence) Evidence {
 	second = second.shifted(second.Started.Sub(first.Started))
 	e := second
 	e.Started, e.Begin = first.Started, first.Begin
+	e.OwnLogins += first.OwnLogins
 	e.Samples = slices.Concat(first.Samples, second.Samples)
 	e.Ticks = slices.Concat(first.Ticks, second.Ticks[min(1, len(second.Ticks)):])
 	e.Activity, e.Blockers = slices.Concat(first.Activity, second.Activity), slices.Concat(first.Blockers, second.Blockers)

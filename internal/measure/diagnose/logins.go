@@ -15,8 +15,8 @@ const (
 	requestTransactions = 30
 	// fewestLogins make a rate.
 	fewestLogins = 20
-	// mostAgentLogins is the most that holdfast's agent needs in a second.
-	mostAgentLogins = 4
+	// usualAgentLogins is what holdfast's agent needs in a second, unless it checks pages.
+	usualAgentLogins = 4
 )
 
 // logins returns the number of logins during the run. PostgreSQL counts them since version 14.
@@ -68,20 +68,30 @@ func (a *assessor) loginRate() {
 	a.report(h)
 }
 
-// agentLogins estimates those of holdfast's agent, which checks its server in new sessions of the database postgres.
+// agentLogins are those of holdfast's agent. From outside it they are estimated: it checks its server in new sessions of the database postgres.
 func (a *assessor) agentLogins() float64 {
+	if a.e.Recorded {
+		return float64(a.e.OwnLogins)
+	}
 	slots, _ := a.e.latest("slots")
 	if a.e.Server.User != "holdfast" && !slices.ContainsFunc(slots, func(r Row) bool { return strings.HasPrefix(r.Text("slot_name"), "holdfast_") }) {
 		return 0
 	}
 	n, _ := a.e.delta("pg_stat_database", func(r Row) bool { return r.Text("datname") == "postgres" }, "sessions")
-	return min(n, mostAgentLogins*a.fullSpan())
+	if _, sightings, _ := a.typical(func(x Activity) bool { return x.Database == "postgres" }); sightings == 0 {
+		return n
+	}
+	return min(n, usualAgentLogins*a.fullSpan())
 }
 
 // mostLogins names the database with the most logins.
 func (a *assessor) mostLogins() string {
 	grown := func(r Row) float64 {
-		return mustNum(r, "sessions") - mustNum(a.e.earlier("pg_stat_database", "datname", r), "sessions")
+		n := mustNum(r, "sessions") - mustNum(a.e.earlier("pg_stat_database", "datname", r), "sessions")
+		if r.Text("datname") == "postgres" {
+			n -= a.agentLogins()
+		}
+		return n
 	}
 	return slices.MaxFunc(a.e.End.Views["pg_stat_database"], func(x, y Row) int { return int(sign(grown(x) - grown(y))) }).Text("datname")
 }

@@ -96,7 +96,7 @@ func (c *collector) carryOn(lost *Interrupted, cause error, back float64) bool {
 
 // gone puts a server that did not come back into words.
 func (c *collector) gone(last error, hung bool, cause error) (what Failure, text string) {
-	reason, say := explain(c.cfg, last)
+	reason, say := describeFailure(c.cfg, last)
 	after := c.at().Seconds() - c.ev.Lost.AtS
 	switch reason {
 	case Hangs:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -29,6 +30,11 @@ type Window struct {
 	// Statements has what each statement did in the window. Without HasTotals, only the samples tell of them.
 	Statements []Usage
 	HasTotals  bool
+	// Plans has those that were read at its end, which is not at each.
+	Plans   []Planned
+	Changes []Change
+	// Scanned are the large tables of the busiest database that were lately read without an index, the heaviest first.
+	Scanned []string
 }
 
 // Recorder collects evidence without end, over one superuser's session on the server's host. It
@@ -49,6 +55,10 @@ type Recorder struct {
 	ownBefore float64 // those of our database at the last tick
 	visitor   visitor
 	totals    totals
+	planner   planner
+	schemas   schemas
+	processes pace  // of reading them on an overloaded host
+	logins    int64 // of this process, at the last snapshot
 }
 
 // ErrNotServing ends a recording, because clients cannot use the server.
@@ -76,12 +86,15 @@ func (r *Recorder) Next(ctx context.Context) (w Window, err error) {
 	sampled := slices.DeleteFunc(sampledUsage(c.ev.Activity), func(u Usage) bool {
 		return w.HasTotals && command(Session{Statement: u.Text}) == "EXECUTE" // the totals have it under its PREPARE
 	})
-	w.Statements = slices.Concat(missed.Statements, w.Statements, sampled)
+	w.Statements, w.Changes = slices.Concat(missed.Statements, w.Statements, sampled), append(missed.Changes, w.Changes...)
 	if err != nil {
 		r.Close()
 		return w, err
 	}
 	r.beginAfter(w.Evidence, w.To)
+	if !c.s.id.recovery {
+		w.Plans = r.planner.read(ctx, c.s, w)
+	}
 	return w, nil
 }
 
@@ -253,8 +266,10 @@ func (r *Recorder) tick(ctx context.Context) error {
 func (r *Recorder) finish(ctx context.Context, w *Window) error {
 	c := r.c
 	if h := c.ev.Host; h != nil {
-		if r.busy() && !r.Overloaded() {
+		if r.busy() && (!r.Overloaded() || r.processes.due()) {
+			began := time.Now()
 			h.End = c.m.counters(c.at())
+			r.processes.done(began, 0.01)
 		} else {
 			h.End = c.m.hostCounters(c.at())
 		}
@@ -267,7 +282,10 @@ func (r *Recorder) finish(ctx context.Context, w *Window) error {
 	}
 	c.ev.End = end
 	c.noteMissing(missing...)
-	r.visitor.visit(ctx, c, r.Connect)
+	logins := pgsession.Logins()
+	c.ev.OwnLogins, r.logins = int(logins-r.logins), logins
+	w.Changes = r.visitor.visit(ctx, c, r.Connect, &r.schemas)
+	w.Scanned = r.visitor.scanned
 	w.Statements, err = r.totals.read(ctx, c.s, !c.ev.idle())
 	return err
 }
@@ -278,7 +296,7 @@ func (e *Evidence) idle() bool {
 	return !seen && len(e.Ticks) > 1 && counted(e.Ticks[0], e.Ticks[len(e.Ticks)-1]) <= 0
 }
 
-// pace keeps a periodic reading within its share of one CPU.
+// pace keeps a periodic reading within a share of one CPU.
 type pace struct {
 	next time.Time
 	cost time.Duration
@@ -287,8 +305,8 @@ type pace struct {
 func (p *pace) due() bool { return !time.Now().Before(p.next) }
 
 // done notes that a reading which began then has ended.
-func (p *pace) done(began time.Time) {
-	const share, longest = 0.01, 2 * time.Minute
+func (p *pace) done(began time.Time, share float64) {
+	const longest = 2 * time.Minute
 	// On a starved host a reading takes long without costing more, so the estimate rises slowly.
 	p.cost = min(time.Since(began), 3*max(p.cost, 20*time.Millisecond)/2)
 	p.next = began.Add(min(time.Duration(float64(p.cost)/share), longest))

@@ -16,8 +16,9 @@ type Diagnosis struct {
 	Server    Server  `json:"server"`
 	Sampling  Cost    `json:"sampling"`
 
-	Acute     []Finding `json:"acute,omitempty"`     // what needs somebody now, the most urgent first
-	Rollbacks *Finding  `json:"-"`                   // many of them, whatever the verdict is
+	Acute     []Finding `json:"acute,omitempty"` // what needs somebody now, the most urgent first
+	Rollbacks *Finding  `json:"-"`               // many of them, whatever the verdict is
+	Clues     Clues     `json:"-"`
 	Inventory []Item    `json:"inventory,omitempty"` // what is there, in the order of the Item constants
 
 	Breakdown []Part `json:"breakdown"` // in the order of PartNames; absent when nothing can be said

@@ -17,7 +17,7 @@ import (
 )
 
 // isAgent matches the sessions in which a holdfast agent watches its server.
-const isAgent = `(application_name IN ('holdfast', 'holdfast.inspect') AND client_port = -1)`
+const isAgent = `((application_name = 'holdfast' OR application_name LIKE 'holdfast.%') AND client_port = -1)`
 
 // sampleQuery counts sessions that do the same, without our own. An agent's sessions count as idle.
 // The function below pg_stat_activity spares two joins.

@@ -3,6 +3,7 @@ package diagnose
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -110,4 +111,19 @@ func (a *assessor) scanVerdict(largest string) bool {
 	}
 	a.say(CauseScans, fmt.Sprintf("%s. CPU and page reads take %s.", a.scanText(s), a.of(CPU, PageReads)), s.advice)
 	return true
+}
+
+// scannedSince names the large tables that were read without an index between two readings of scanProbe, the heaviest first.
+func scannedSince(before, now []Row) []string {
+	grown := map[string]float64{}
+	for _, r := range now {
+		var earlier Row
+		if at := slices.IndexFunc(before, func(b Row) bool { return b.Text("table") == r.Text("table") }); at >= 0 {
+			earlier = before[at]
+		}
+		if rows := mustNum(r, "rows") - mustNum(earlier, "rows"); rows >= 10*largeTable && mustNum(r, "live") >= largeTable {
+			grown[r.Text("table")] = rows
+		}
+	}
+	return slices.SortedFunc(maps.Keys(grown), func(x, y string) int { return cmp.Compare(grown[y], grown[x]) })
 }

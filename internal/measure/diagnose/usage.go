@@ -32,11 +32,23 @@ type Usage struct {
 	SampledS float64 `json:"sampled_s,omitempty"`
 	LockS    float64 `json:"lock_wait_s,omitempty"`
 	LongestS float64 `json:"longest_s,omitempty"`
+
+	queryID int64 // in pg_stat_statements, or 0
 }
+
+// poolStatement matches the queries with which holdfast's pool restores settings and reads catalogs, as an application's role.
+var poolStatement = regexp.MustCompile(`^SELECT (?:\(SELECT )?pg_catalog\.(?:set_config|encode|current_setting|count|sum|concat)\(` +
+	`|^SELECT oid FROM pg_catalog\.pg_database |^WITH (?:own|builtin|functions) AS \(SELECT [^()]*(?:pg_catalog\.|proname)`)
+
+// IsPoolStatement reports whether a text is that of the pool's own work, which is no application's.
+func IsPoolStatement(text string) bool { return poolStatement.MatchString(text) }
+
+// Key is the Text of the Usage that a session's statement counts for.
+func (s Session) Key() string { return canonicalText(unframed(s.Statement)) }
 
 var (
 	constants  = regexp.MustCompile(`(?i)\$\d+|(?:\b[enbx])?'…'|…|\b(?:true|false)\b`)
-	signOrNull = regexp.MustCompile(`(?i)([=<>,(] ?)(?:-\?|null\b)`)
+	signOrNull = regexp.MustCompile(`(?i)([=<>,(] ?|[-+*/%] |\b(?:AND|OR|BETWEEN|THEN|ELSE|SELECT) )(?:- ?\?|null\b)`)
 	valueList  = regexp.MustCompile(`\( ?\?(?:::\w+)?(?: ?, ?\?(?:::\w+)?)* ?(?:\)|,? ?$)`)
 	rowList    = regexp.MustCompile(`\(\?\)(?: ?, ?\(\?\))+`)
 )
@@ -63,7 +75,7 @@ func sampledUsage(readings [][]Activity) (all []Usage) {
 			i, seen := index[key]
 			if !seen {
 				i, index[key] = len(all), len(all)
-				all = append(all, Usage{Text: canonicalText(unframed(x.Statement)), Database: x.Database, Role: x.User})
+				all = append(all, Usage{Text: x.Key(), Database: x.Database, Role: x.User})
 			}
 			all[i].SampledS++
 			all[i].LongestS = max(all[i].LongestS, x.StateS)
@@ -116,7 +128,7 @@ func (t *totals) read(ctx context.Context, s *session, worthIt bool) ([]Usage, e
 	if t.entries != nil && !worthIt || !t.due() {
 		return nil, nil
 	}
-	defer t.done(time.Now())
+	defer t.done(time.Now(), 0.01)
 	rows, err := s.rows(ctx, availableSQL)
 	var grown map[entryID]counters
 	if len(rows) > 0 {
@@ -140,7 +152,7 @@ func (t *totals) read(ctx context.Context, s *session, worthIt bool) ([]Usage, e
 		}
 		names := e.names.Value()
 		all = append(all, Usage{Text: names.text.Value(), Database: names.database, Role: names.role,
-			Calls: c[0], Ms: c[1], Rows: c[2], ReadPages: c[3], TempPages: c[4], WALBytes: c[5], Pages: c[6], WALRecords: c[7]})
+			Calls: c[0], Ms: c[1], Rows: c[2], ReadPages: c[3], TempPages: c[4], WALBytes: c[5], Pages: c[6], WALRecords: c[7], queryID: id.query})
 	}
 	return all, nil
 }

@@ -14,6 +14,11 @@ import (
 type visitor struct {
 	pace
 	last string // the database whose tables the latest snapshot has
+
+	// Of the last visit, which may be some windows ago.
+	database string
+	scans    []Row
+	scanned  []string
 }
 
 const (
@@ -22,33 +27,38 @@ const (
 	visitedFrom = 20
 )
 
-// visit adds the views to the window's last snapshot. A failure loses only those.
-func (v *visitor) visit(ctx context.Context, c *collector, connect func(context.Context, string) (*pgx.Conn, error)) {
+// visit adds the views to the window's last snapshot, and returns what has changed in the schema. A failure loses only those.
+func (v *visitor) visit(ctx context.Context, c *collector, connect func(context.Context, string) (*pgx.Conn, error), known *schemas) []Change {
 	before, database := v.last, c.ev.busiestDatabase()
 	v.last = ""
 	if database == "" || !v.due() {
-		return
+		return nil
 	}
-	defer v.done(time.Now())
+	defer v.done(time.Now(), 0.01)
 	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 	defer cancel()
 	conn, err := connect(ctx, database)
 	if err != nil {
-		return
+		return nil
 	}
 	s := &session{conn: conn, deadline: visitTimeout}
 	defer s.close()
 	tables, _, err := s.readProbes(ctx, c.cat, 0, func(p probe) bool { return p.perDatabase })
 	if err != nil {
-		return
+		return nil
 	}
 	maps.Copy(c.ev.End.Views, tables.Views)
-	v.last = database
+	v.scanned = nil
+	if v.database == database {
+		v.scanned = scannedSince(v.scans, tables.Views[scanProbe.name])
+	}
+	v.last, v.database, v.scans = database, database, tables.Views[scanProbe.name]
 	if before == database {
 		c.ev.Server.Database = database
 	} else {
 		c.ev.forgetEarlierTables()
 	}
+	return known.changes(ctx, s, database)
 }
 
 // forgetEarlierTables drops the views of Begin that are of another database than those of End.

@@ -1,25 +1,23 @@
 package history
 
 import (
-	"fmt"
 	"maps"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
 
-// The causes of a statement that has left its habit, while the server as a whole has no bottleneck.
 const (
-	CauseSlower = "slower statement"
-	CauseSurge  = "statement surge"
-)
-
-const (
-	// A statement is slower if its calls take slowerFactor times as long, and that adds slowerShare of a session, and a third of all time.
-	slowerFactor, slowerShare = 5, 0.1
+	// A statement is slower if its calls take slowerFactor times as long, and that adds slowerShare of a session.
+	// grownFactor suffices if it also does that much more work.
+	slowerFactor, grownFactor, slowerShare = 5, 3, 0.1
 	// A surge has surgeFactor times the usual calls of all statements, at least surgeRate a second, and most are of one.
 	surgeFactor, surgeRate = 10, 500
+	// A statement is heavy if it has heavyShare of the time, the pages or the WAL, and keeps heavyLoad of a session busy or writes heavyWAL bytes a second.
+	heavyShare, heavyLoad, heavyWAL = 0.4, 0.2, 2 << 20
+	// trafficFactor is the growth of all calls that counts as more traffic.
+	trafficFactor = 2.5
 
 	// habitCalls make a statement's mean time known.
 	habitCalls = 10
@@ -32,34 +30,82 @@ const (
 type habits struct {
 	last       time.Time // of the totals
 	statements map[string]habit
-	all        habit // with seconds in place of milliseconds
+	all        tempo
 }
 
 // habit has sums that fade.
 type habit struct {
-	calls, time float64
-	work        work
-	seen        time.Time
+	calls, ms float64
+	work      work
+	tempo     tempo
+	seen      time.Time
+	// onset is the beginning of the windows in which the statement has been unusual, or zero.
+	onset time.Time
 }
 
-func (h habit) with(calls, spent float64, done work, weight float64, now time.Time) habit {
+// tempo is a rate of calls that fades.
+type tempo struct{ calls, seconds float64 }
+
+func (p tempo) rate() float64 { return p.calls / max(p.seconds, 1) }
+
+func (p tempo) with(calls, seconds, weight float64) tempo {
+	seconds = min(seconds, habitTime.Seconds())
+	kept := 1 - weight*seconds/habitTime.Seconds()
+	return tempo{kept*p.calls + weight*calls, kept*p.seconds + weight*seconds}
+}
+
+func (h *habit) learn(s Statement, weight float64, now time.Time) {
 	kept := 1 - weight*min(now.Sub(h.seen), diagnose.WindowLength).Seconds()/habitTime.Seconds()
-	return habit{kept*h.calls + weight*calls, kept*h.time + weight*spent, h.work.times(kept).plus(done.times(weight)), now}
+	h.calls, h.ms, h.work = kept*h.calls+weight*s.Calls, kept*h.ms+weight*s.Ms, h.work.times(kept).plus(workOf(s.Usage).times(weight))
 }
 
-// departure learns from a window. It returns what has changed the most, or nil.
-func (h *habits) departure(w diagnose.Window) (found *diagnose.Finding) {
+// A suspect is a statement of one window, beside its habit.
+type suspect struct {
+	Statement
+	onset           time.Time
+	rate, usualRate float64 // calls a second
+	usualMs         float64 // 0 if it has no habit
+	usual, now      work    // of one call
+	slower, risen   bool    // its calls take longer; it runs far more often than the others do
+}
+
+func (s suspect) addedS() float64 { return (s.MeanMs() - s.usualMs) * s.Calls / 1000 }
+
+// worksMore reports whether the statement is slower by itself, and not only for the load around it.
+func (s suspect) worksMore() bool { return s.slower && s.now.outgrows(s.usual) }
+
+// departures are the ways in which a window differs from the habits.
+type departures struct {
+	slower          []suspect // those that add the most time come first
+	heavy, surge    *suspect
+	allS            float64 // the time of all statements
+	rate, usualRate float64 // of all calls
+}
+
+func (d departures) moreTraffic() bool {
+	return d.usualRate >= 1 && d.rate >= trafficFactor*d.usualRate
+}
+
+// standsOut reports whether one statement makes a window worth a verdict, however light the load is.
+func (d departures) standsOut() bool {
+	if d.heavy != nil && d.heavy.risen && d.heavy.rate*d.heavy.MeanMs()/1000 >= leastLoad {
+		return true
+	}
+	return len(d.slower) > 0 && d.slower[0].addedS() >= d.allS/3
+}
+
+// departures learns from a window.
+func (h *habits) departures(w diagnose.Window) (d departures) {
 	set := statementSet{}
-	var most Statement
-	var calls, allS float64
+	var all Statement
 	for _, u := range w.Statements {
-		if u.Calls > 0 {
+		if u.Calls > 0 && !diagnose.IsPoolStatement(u.Text) {
 			set.addOne(Statement{Usage: u})
-			calls, allS = calls+u.Calls, allS+u.Ms/1000
+			all.add(Statement{Usage: u})
 		}
 	}
-	if calls == 0 && w.Evidence.Load().Peak > 0 { // the reading was skipped, and the next one has these calls
-		return nil
+	if all.Calls == 0 && w.Evidence.Load().Peak > 0 { // the reading was skipped, and the next one has these calls
+		return d
 	}
 	seconds := w.To.Sub(w.From).Seconds()
 	if !h.last.IsZero() {
@@ -69,30 +115,67 @@ func (h *habits) departure(w diagnose.Window) (found *diagnose.Finding) {
 	if h.statements == nil || len(h.statements) > mostHabits {
 		h.forget(w.To)
 	}
-	worstS := allS / 3
+	d.allS, d.rate, d.usualRate = all.Ms/1000, all.Calls/seconds, h.all.rate()
 	for _, s := range set.costliest() {
-		usual, weight := h.statements[s.Text], 1.0
-		d := Slowdown{s, usual.time / max(usual.calls, 1), s.MeanMs()}
-		if usual.calls >= habitCalls && d.NowMs >= slowerFactor*d.BeforeMs && d.AddedS() >= slowerShare*seconds {
-			weight = min(unusualWeight*d.BeforeMs/d.NowMs*slowerFactor, unusualWeight)
-			if d.AddedS() >= worstS {
-				worstS, found = d.AddedS(), slowerFinding(d, usual.work.times(1/usual.calls))
-			}
+		x := h.compare(s, all, w, seconds)
+		if x.slower {
+			d.slower = append(d.slower, x)
 		}
-		h.statements[s.Text] = usual.with(s.Calls, s.Ms, workOf(s.Usage), weight, w.To)
-		if s.Calls > most.Calls {
-			most = s
+		if isHeavy(s, all, seconds) && (d.heavy == nil || x.risen && !d.heavy.risen) {
+			d.heavy = &x
+		}
+		if h.all.seconds > 0 && d.rate >= max(surgeRate, surgeFactor*d.usualRate) && 2*s.Calls > all.Calls {
+			d.surge = &x
 		}
 	}
-	usual, weight := h.all.calls/max(h.all.time, 1), 1.0
-	if rate := calls / seconds; h.all.time > 0 && rate >= max(surgeRate, surgeFactor*usual) && 2*most.Calls > calls {
-		weight = unusualWeight * max(usual, 1) / rate * surgeFactor
-		if found == nil {
-			found = surgeFinding(most, most.Calls/seconds, usual)
-		}
+	slices.SortStableFunc(d.slower, func(x, y suspect) int { return int(1000 * (y.addedS() - x.addedS())) })
+	weight := 1.0
+	if d.surge != nil || d.moreTraffic() {
+		weight = unusualWeight * min(max(d.usualRate, 1)/d.rate*surgeFactor, 1)
 	}
-	h.all = h.all.with(calls, seconds, work{}, weight, w.To)
-	return found
+	h.all = h.all.with(all.Calls, seconds, weight)
+	return d
+}
+
+func isHeavy(s, all Statement, seconds float64) bool {
+	works := s.Ms/1000 >= heavyLoad*seconds && (s.Ms >= heavyShare*all.Ms || s.Pages > 0 && s.Pages >= heavyShare*all.Pages)
+	return works || s.WALBytes >= heavyWAL*seconds && s.WALBytes >= heavyShare*all.WALBytes
+}
+
+// compare sets a statement beside its habit, and updates that. seconds is the time that its calls are from.
+func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) suspect {
+	usual := h.statements[s.Text]
+	x := suspect{Statement: s, rate: s.Calls / seconds, usualRate: usual.tempo.rate(), now: workOf(s.Usage).times(1 / s.Calls)}
+	if usual.calls >= habitCalls {
+		x.usualMs, x.usual = usual.ms/usual.calls, usual.work.times(1/usual.calls)
+		enough := s.MeanMs() >= slowerFactor*x.usualMs || s.MeanMs() >= grownFactor*x.usualMs && x.now.outgrows(x.usual)
+		x.slower = enough && x.addedS() >= slowerShare*seconds
+	}
+	others, usualOthers := (all.Calls-s.Calls)/seconds, h.all.rate()-x.usualRate
+	hasHabits := h.all.calls >= habitCalls*habitCalls
+	x.risen = hasHabits && isHeavy(s, all, seconds) && x.rate >= slowerFactor*x.usualRate*max(others/max(usualOthers, 1)/2, 1)
+
+	switch {
+	case !x.slower && !x.risen:
+		usual.onset = time.Time{}
+	case usual.onset.IsZero():
+		usual.onset = w.From
+	}
+	x.onset = usual.onset
+	weight := 1.0
+	if x.slower {
+		weight = unusualWeight * min(x.usualMs/s.MeanMs()*slowerFactor, 1)
+	}
+	usual.learn(s, weight, w.To)
+	if !usual.seen.IsZero() {
+		seconds = max(seconds, w.To.Sub(usual.seen).Seconds())
+	}
+	if !x.risen || w.To.Sub(usual.onset) > habitTime {
+		usual.tempo = usual.tempo.with(s.Calls, seconds, 1)
+	}
+	usual.seen = w.To
+	h.statements[s.Text] = usual
+	return x
 }
 
 // forget drops the statements that have not run lately, or all if that is not enough.
@@ -100,40 +183,5 @@ func (h *habits) forget(now time.Time) {
 	maps.DeleteFunc(h.statements, func(_ string, s habit) bool { return now.Sub(s.seen) > habitTime || s.calls < habitCalls })
 	if h.statements == nil || len(h.statements) > mostHabits/2 {
 		h.statements = map[string]habit{}
-	}
-}
-
-func blamed(s Statement) []diagnose.Session {
-	return []diagnose.Session{{User: s.Role, Database: s.Database, Statement: s.Text}}
-}
-
-func surgeFinding(s Statement, rate, usual float64) *diagnose.Finding {
-	return &diagnose.Finding{Cause: CauseSurge, Sessions: blamed(s),
-		Text: fmt.Sprintf("One statement ran %.0f times a second, against %.0f of all statements before. A call took %.2g ms, so its client mostly waits for round trips.",
-			rate, usual, s.MeanMs()),
-		Advice: "Look for a loop that sends one statement for each row (N+1 queries), a failed cache, or polling. Fetch or write the rows in one statement."}
-}
-
-// addStatementEvidence adds to a verdict what the statements' totals say. changed may be nil.
-func (i *Incident) addStatementEvidence(changed *diagnose.Finding, statements []diagnose.Usage) {
-	onCPU := i.Cause == diagnose.CauseCPU || i.Cause == diagnose.CauseCPUWork
-	if changed != nil && changed.Cause == CauseSlower && (onCPU || len(i.Sessions) == 0) {
-		i.Text, i.Sessions, i.Changed = i.Text+" "+changed.Text, changed.Sessions, true
-		if i.Cause == diagnose.CauseCPUWork && !strings.Contains(i.Advice, "ANALYZE on") {
-			i.Advice = changed.Advice
-		}
-		return
-	}
-	set := statementSet{}
-	for _, u := range statements {
-		set.addOne(Statement{Usage: u})
-	}
-	const fewestSamples = 5
-	if all := set.costliest(); onCPU && len(all) > 0 {
-		s := all[0]
-		if s.Calls >= fewestSamples && s.LongestS < 1 && s.SampledS-s.LockS >= max(fewestSamples, 4*s.Ms/1000) && strings.HasPrefix(strings.ToUpper(s.Text), "SELECT") {
-			i.Text += fmt.Sprintf(" A statement was seen for %.0f s, but executed for only %.1f s, so the rest went to planning it.", s.SampledS, s.Ms/1000)
-			i.Sessions, i.Advice = blamed(s), "Check its planning time with EXPLAIN (SUMMARY). Look for many partitions that cannot be pruned, many joins or long lists, and prepare it."
-		}
 	}
 }

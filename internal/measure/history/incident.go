@@ -20,7 +20,13 @@ type Incident struct {
 	// The background work in most of the window that Finding is from.
 	Checkpointing bool `json:"checkpointing,omitempty"`
 	Vacuuming     bool `json:"vacuuming,omitempty"`
-	Changed       bool `json:"statement_changed,omitempty"` // its statement has become slower or more frequent
+	Changed       bool `json:"statement_changed,omitempty"` // a statement's totals show it
+	Victim        bool `json:"statement_waited,omitempty"`  // that statement was slower without doing more
+	// Effects are the other incidents of its time that it explains.
+	Effects []Effect `json:"effects,omitempty"`
+	// Plan is that of the statement to blame, and JustBefore what had changed for it.
+	Plan       *Plan    `json:"plan,omitempty"`
+	JustBefore []Change `json:"just_before,omitempty"`
 	// Weight ranks its windows.
 	Weight float64 `json:"weight,omitempty"`
 }
@@ -32,6 +38,9 @@ func (i Incident) Statement() string {
 	}
 	return i.Sessions[0].Statement
 }
+
+// knowsChange is false in the first windows of a slowdown, if the schema had not been read again yet.
+func (i Incident) knowsChange() bool { return i.Changed && len(i.JustBefore) > 0 }
 
 // continues reports whether later is more of the same incident.
 func (i Incident) continues(later Incident) bool {
@@ -53,9 +62,14 @@ func (s *sum) addIncident(next Incident) {
 		if !i.continues(next) {
 			continue
 		}
-		best := next
-		if cmp.Or(compareBools(i.Acute, next.Acute), compareBools(i.Changed, next.Changed), cmp.Compare(i.Weight, next.Weight)) > 0 {
-			best = i
+		best, other := next, i
+		if cmp.Or(compareBools(i.Acute, next.Acute), compareBools(i.Changed, next.Changed), compareBools(next.Victim, i.Victim),
+			compareBools(i.knowsChange(), next.knowsChange()), cmp.Compare(i.Weight, next.Weight)) > 0 {
+			best, other = i, next
+		}
+		best.addEffects(other.Effects...)
+		if len(best.JustBefore) == 0 {
+			best.JustBefore = other.JustBefore
 		}
 		best.Span, best.Cost, best.Peak = i.union(next.Span), i.Cost+next.Cost, max(i.Peak, next.Peak)
 		s.Incidents[n] = best
@@ -72,23 +86,12 @@ func compareBools(x, y bool) int {
 	return order[x] - order[y]
 }
 
-// keepWorstIncidents sorts the incidents, and drops effects and the mildest.
+// keepWorstIncidents sorts the incidents, and drops the mildest.
 func (s *sum) keepWorstIncidents() {
-	all := slices.Clone(s.Incidents)
-	s.Incidents = slices.DeleteFunc(s.Incidents, func(i Incident) bool { return slices.ContainsFunc(all, i.isOnsetOf) })
 	slices.SortStableFunc(s.Incidents, func(x, y Incident) int { return cmp.Compare(y.Cost, x.Cost) })
 	if extra := len(s.Incidents) - mostIncidents; extra > 0 {
 		s.Incidents, s.Omitted = s.Incidents[:mostIncidents], s.Omitted+extra
 	}
-}
-
-// isOnsetOf reports whether i is only the load of an acute incident's statement, before that was
-// old enough to be acute.
-func (i Incident) isOnsetOf(acute Incident) bool {
-	if i.Acute || !acute.Acute || i.Member != acute.Member || !acute.Widened(diagnose.WindowLength).contains(i.Span) {
-		return false
-	}
-	return i.Statement() != "" && slices.ContainsFunc(acute.Sessions, func(s diagnose.Session) bool { return s.Statement == i.Statement() })
 }
 
 // CompleteIncidents replaces the pieces of incidents in p with the whole ones of a longer period. Those at its middle come first.

@@ -18,6 +18,8 @@ type judge struct {
 	loads, rollbacks []float64           // of the last hour's windows
 	slow             []diagnose.Evidence // the last windows, while they were slow
 	habits           habits
+	plans            plans
+	scanned          []string // of the last window
 }
 
 const (
@@ -48,8 +50,16 @@ var (
 // period judges a window.
 func (j *judge) period(w diagnose.Window) Period {
 	p := Period{Span: Span{w.From.Round(time.Second).UTC(), w.To.Round(time.Second).UTC()}}
+	p.PlanChanges = j.plans.learn(w)
+	for n := range p.PlanChanges {
+		p.PlanChanges[n].Member = j.member
+	}
 	for _, u := range w.Statements {
-		p.Statements = append(p.Statements, Statement{Usage: u})
+		s := Statement{Usage: u}
+		if plan := j.plans.statements[u.Text]; plan != nil && plan.read.Equal(w.To) {
+			s.Plan = plan.shown()
+		}
+		p.Statements = append(p.Statements, s)
 	}
 	e := w.Evidence
 	if len(e.Samples) == 0 {
@@ -65,31 +75,23 @@ func (j *judge) period(w diagnose.Window) Period {
 	}
 	base := Incident{Span: p.Span, Member: j.member, Peak: load.Peak, Checkpointing: load.Checkpointing >= 0.5, Vacuuming: load.Vacuums >= 0.5}
 	busy := (load.Active() + load.InTransaction) * p.Length().Seconds()
-	for _, f := range d.Acute {
-		p.Incidents = append(p.Incidents, acuteIncident(base, f, busy))
-	}
+	base.Cost, base.Weight = rounded(max(busy, 1)), rounded(busy)
 	if load.Peak > 0 {
-		p.Busiest = new(verdictIncident(base, d.Verdict, busy))
+		p.Busiest = new(verdictIncident(base, d.Verdict))
 	}
-	changed := j.habits.departure(w)
-	v, windows := j.slowVerdict(e, d, load, changed != nil && changed.Cause == CauseSlower)
-	stalled := slices.ContainsFunc(d.Acute, func(f diagnose.Finding) bool { return f.Stalls })
-	switch {
-	case changed != nil && !stalled && (changed.Cause == CauseSurge || v == nil || slices.Contains(noBottleneck, v.Cause)):
-		base.Finding, base.Cost, base.Weight = *changed, rounded(max(busy, 1)), rounded(busy)
-		base.Changed = true
-		if v != nil && !slices.Contains(noBottleneck, v.Cause) {
-			base.Text += " " + v.Sentences[0]
-		}
-		p.Incidents = append(p.Incidents, base)
-	case v != nil:
-		i := verdictIncident(base, *v, busy)
-		i.Weight *= float64(windows)
-		i.addStatementEvidence(changed, w.Statements)
-		p.Incidents = append(p.Incidents, i)
+	j.scanned = w.Scanned
+	s := scene{departures: j.habits.departures(w), base: base, clues: d.Clues, statements: w.Statements,
+		stalled: slices.ContainsFunc(d.Acute, func(f diagnose.Finding) bool { return f.Stalls })}
+	var windows int
+	s.verdict, windows = j.slowVerdict(e, d, load, s.standsOut())
+	s.base.Weight *= float64(max(windows, 1))
+	for _, f := range d.Acute {
+		p.Incidents = append(p.Incidents, j.withPlan(acuteIncident(base, f, busy)))
+	}
+	if i := j.blame(s); i != nil {
+		p.Incidents = append(p.Incidents, *i)
 	}
 	if remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused)) && d.Rollbacks != nil {
-		base.Changed = false
 		base.Finding, base.Cost, base.Weight = *d.Rollbacks, rounded(busy+p.Length().Seconds()), valueOf(d.Rates.CommitsRefused)
 		p.Incidents = append(p.Incidents, base)
 	}
@@ -119,7 +121,23 @@ func acuteIncident(i Incident, f diagnose.Finding, busy float64) Incident {
 	return i
 }
 
-func verdictIncident(i Incident, v diagnose.Verdict, busy float64) Incident {
+// withPlan adds what is known of a long statement, which has no totals until it ends.
+func (j *judge) withPlan(i Incident) Incident {
+	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 {
+		return i
+	}
+	key := i.Sessions[0].Key()
+	plan := j.plans.statements[key]
+	i.Plan = plan.shown()
+	if plan != nil && plan.replacedAt.After(i.From) {
+		i.Plan = new(plan.replaced)
+	}
+	changes := j.plans.concerning(key, i.Sessions[0].Database, i.From.Add(-changeAge))
+	i.JustBefore = told(slices.DeleteFunc(changes, func(c change) bool { return c.Kind == diagnose.Statistics }))
+	return i
+}
+
+func verdictIncident(i Incident, v diagnose.Verdict) Incident {
 	i.Finding = diagnose.Finding{Cause: v.Cause, Text: strings.Join(v.Sentences, " "), Advice: withoutPIDs(v.Advice)}
 	if v.MostSeen != nil {
 		i.Sessions = []diagnose.Session{*v.MostSeen}
@@ -127,7 +145,6 @@ func verdictIncident(i Incident, v diagnose.Verdict, busy float64) Incident {
 	if v.Cause == diagnose.CauseNone {
 		i.Cause = CauseLoad
 	}
-	i.Cost, i.Weight = rounded(max(busy, 1)), rounded(busy)
 	return i
 }
 
@@ -137,8 +154,8 @@ var signalledPID = regexp.MustCompile(`(pg_(?:cancel|terminate)_backend)\(\d+\)`
 func withoutPIDs(advice string) string { return signalledPID.ReplaceAllString(advice, "$1(PID)") }
 
 // slowVerdict returns the verdict on latency if it is worth telling, and the number of windows behind it.
-func (j *judge) slowVerdict(e diagnose.Evidence, d diagnose.Diagnosis, load diagnose.Load, hasSlowerStatement bool) (*diagnose.Verdict, int) {
-	if !j.isSlow(d, load) && !hasSlowerStatement {
+func (j *judge) slowVerdict(e diagnose.Evidence, d diagnose.Diagnosis, load diagnose.Load, statementStandsOut bool) (*diagnose.Verdict, int) {
+	if !j.isSlow(d, load) && !statementStandsOut {
 		j.slow = nil
 		return nil, 0
 	}

@@ -41,7 +41,7 @@ func windows(n int, loads ...load) Period {
 			at = at.Add(diagnose.WindowLength)
 		}
 	}
-	return s.result()
+	return Merge(Request{s.Span}, s.result())
 }
 
 func TestIncidentOrOrdinaryDay(t *testing.T) {
@@ -123,15 +123,15 @@ func TestConnectionLimitBlamesThoseWhoFilledIt(t *testing.T) {
 
 func TestTwoSlowerStatementsAreTwoIncidents(t *testing.T) {
 	totals := func(aMs, bMs float64) load {
-		return load{tps: 20, totals: []diagnose.Usage{{Text: "a", Calls: 100, Ms: 100 * aMs}, {Text: "b", Calls: 100, Ms: 100 * bMs}}}
+		return load{tps: 20, totals: []diagnose.Usage{{Text: "SELECT a", Calls: 100, Ms: 100 * aMs}, {Text: "SELECT b", Calls: 100, Ms: 100 * bMs}}}
 	}
 	p := windows(3, totals(1, 1), totals(90, 1), totals(1, 50))
-	if len(p.Incidents) != 2 || p.Incidents[0].Statement() != "a" || p.Incidents[1].Statement() != "b" {
+	if len(p.Incidents) != 2 || p.Incidents[0].Statement() != "SELECT a" || p.Incidents[1].Statement() != "SELECT b" {
 		t.Errorf("%+v", p.Incidents)
 	}
 	moment := Period{Span: p.Incidents[1].Widened(15 * time.Second)}
 	moment.CompleteIncidents(p)
-	if moment.Incidents[0].Statement() != "b" {
+	if moment.Incidents[0].Statement() != "SELECT b" {
 		t.Errorf("the moment of b leads with %+v", moment.Incidents[0])
 	}
 }
@@ -139,7 +139,7 @@ func TestTwoSlowerStatementsAreTwoIncidents(t *testing.T) {
 func TestPlanningIsToldFromExecution(t *testing.T) {
 	for executedMs, want := range map[float64]bool{300: true, 11000: false} {
 		i := Incident{Finding: diagnose.Finding{Cause: diagnose.CauseCPUWork}}
-		i.addStatementEvidence(nil, []diagnose.Usage{{Text: "SELECT ?", Calls: 30, Ms: executedMs}, {Text: "SELECT ?", SampledS: 12}})
+		scene{statements: []diagnose.Usage{{Text: "SELECT ?", Calls: 30, Ms: executedMs}, {Text: "SELECT ?", SampledS: 12}}}.addStatementEvidence(&i)
 		if strings.Contains(i.Text, "planning") != want {
 			t.Errorf("%v ms: %+v", executedMs, i)
 		}

@@ -42,14 +42,15 @@ func (s Span) union(o Span) Span {
 // cluster. Periods add up, so the same type is a record on disk, a summary and an answer.
 type Period struct {
 	Span
-	StepS      int         `json:"step_s,omitempty"` // from one of Points to the next
-	Points     []Point     `json:"points,omitempty"`
-	Recorded   []Span      `json:"recorded,omitempty"` // in which a primary served clients, and was sampled
-	Incidents  []Incident  `json:"incidents,omitempty"`
-	Omitted    int         `json:"omitted_incidents,omitempty"` // the mildest, beyond mostIncidents
-	Busiest    *Incident   `json:"busiest,omitempty"`           // the verdict on the window with the most load, even if that was harmless
-	Events     []Event     `json:"events,omitempty"`
-	Statements []Statement `json:"statements,omitempty"`
+	StepS       int          `json:"step_s,omitempty"` // from one of Points to the next
+	Points      []Point      `json:"points,omitempty"`
+	Recorded    []Span       `json:"recorded,omitempty"` // in which a primary served clients, and was sampled
+	Incidents   []Incident   `json:"incidents,omitempty"`
+	Omitted     int          `json:"omitted_incidents,omitempty"` // the mildest, beyond mostIncidents
+	Busiest     *Incident    `json:"busiest,omitempty"`           // the verdict on the window with the most load, even if that was harmless
+	Events      []Event      `json:"events,omitempty"`
+	Statements  []Statement  `json:"statements,omitempty"`
+	PlanChanges []PlanChange `json:"plan_changes,omitempty"` // the latest, in the order of time
 	// UntotalledS is the time in which clients worked on a server without pg_stat_statements.
 	UntotalledS float64 `json:"without_totals_s,omitempty"`
 	// Missing names the members that did not answer, each with the reason.
@@ -133,9 +134,10 @@ type Event struct {
 
 // The limits of one Period.
 const (
-	mostIncidents  = 200
-	mostEvents     = 500
-	mostStatements = 500
+	mostIncidents   = 200
+	mostEvents      = 500
+	mostStatements  = 500
+	mostPlanChanges = 100
 )
 
 // adjacent is the longest pause within one incident or event.
@@ -171,6 +173,7 @@ func (s *sum) add(p Period) {
 		s.Busiest = p.Busiest
 	}
 	s.statements.add(p.Statements)
+	s.PlanChanges = append(s.PlanChanges, p.PlanChanges...)
 	s.Omitted += p.Omitted
 	s.UntotalledS += p.UntotalledS
 	s.Missing = append(s.Missing, p.Missing...)
@@ -199,18 +202,21 @@ func (s *sum) result() Period {
 		p.Points = append(p.Points, *s.points[at])
 	}
 	slices.SortStableFunc(p.Events, func(x, y Event) int { return x.From.Compare(y.From) })
+	slices.SortStableFunc(p.PlanChanges, func(x, y PlanChange) int { return x.To.Compare(y.To) })
+	p.PlanChanges = p.PlanChanges[max(len(p.PlanChanges)-mostPlanChanges, 0):]
 	s.statements.shrink(mostStatements)
 	p.Statements = s.statements.costliest()
 	return p
 }
 
-// Merge adds up the members' answers to one Request.
+// Merge adds up the members' answers to one Request, and joins each cause with its effects.
 func Merge(q Request, answers ...Period) Period {
 	s := newSum(q.Span, q.step())
 	for _, p := range answers {
 		p.maskValues()
 		s.add(p)
 	}
+	s.Incidents = stories(s.Incidents)
 	return s.result()
 }
 

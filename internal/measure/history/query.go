@@ -90,6 +90,7 @@ func (p Period) within(span Span) Period {
 	p.Points = slices.DeleteFunc(p.Points, func(x Point) bool { return !span.Overlaps(Span{time.Unix(x.Unix, 0), time.Unix(x.Unix, 0).Add(step)}) })
 	p.Incidents = slices.DeleteFunc(p.Incidents, func(x Incident) bool { return !span.Overlaps(x.Span) })
 	p.Events = slices.DeleteFunc(p.Events, func(x Event) bool { return !span.Overlaps(x.Widened(time.Second)) })
+	p.PlanChanges = slices.DeleteFunc(p.PlanChanges, func(x PlanChange) bool { return x.To.Before(span.From) || x.To.After(span.To) })
 	if p.Busiest != nil && !span.Overlaps(p.Busiest.Span) {
 		p.Busiest = nil
 	}

@@ -26,7 +26,7 @@ func TestSlowdownsAreExplainedByTheirWork(t *testing.T) {
 	cases := []slowdown{
 		{"SELECT n FROM few", "INSERT INTO few SELECT id FROM t", "20001 rows a call, against 1."},
 		{"INSERT INTO orders VALUES (1)", "CREATE TRIGGER audit AFTER INSERT ON orders FOR EACH ROW EXECUTE FUNCTION audit()", "a new trigger, a new index"},
-		{"SELECT v FROM t WHERE k = 5", "DROP INDEX by_k", "a dropped index, stale statistics"},
+		{"SELECT v FROM t WHERE k = 5", "DROP INDEX by_k", "a worse plan"},
 		{"DELETE FROM parent WHERE id = (SELECT min(id) FROM parent)", "ALTER TABLE child ADD FOREIGN KEY (id) REFERENCES parent", "a foreign key without an index"},
 		{"SELECT count(DISTINCT s) FROM sorted", "ALTER DATABASE postgres SET work_mem = '64kB'", "temporary files"},
 		{"SELECT v + 1 FROM t WHERE id = 5", "ALTER DATABASE postgres SET jit_above_cost = 0", "JIT"},

@@ -12,8 +12,9 @@ import (
 // A Statement is the usage of one text in all databases. Database and Role are those with the most.
 type Statement struct {
 	diagnose.Usage
-	Elsewhere bool `json:"other_databases,omitempty"`
-	Ref       int  `json:"ref,omitempty"` // only in a file, where it stands for a text that came before
+	Elsewhere bool  `json:"other_databases,omitempty"`
+	Plan      *Plan `json:"plan,omitempty"` // the last one that was read in the period
+	Ref       int   `json:"ref,omitempty"`  // only in a file, where it stands for a text that came before
 }
 
 // OtherStatements is the text of the sum of those that were too cheap to keep apart.
@@ -45,6 +46,7 @@ func (s *Statement) add(o Statement) {
 	if o.Seconds() > s.Seconds() {
 		s.Database, s.Role = o.Database, o.Role
 	}
+	s.Plan = cmp.Or(o.Plan, s.Plan)
 	s.Calls += o.Calls
 	s.Ms += o.Ms
 	s.Rows += o.Rows
@@ -84,7 +86,7 @@ func (set statementSet) shrink(keep int) {
 	for _, s := range all[min(keep, len(all)):] {
 		if s.Text != OtherStatements {
 			delete(set, s.Text)
-			s.Text = OtherStatements
+			s.Text, s.Plan = OtherStatements, nil
 			set.addOne(s)
 		}
 	}

@@ -15,11 +15,12 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/postgres/apps"
+	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
-var ownRoles = []string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue}
+var ownRoles = []string{pgname.RoleAgent, pgname.RoleReplication, pgname.RoleRewind, pgname.RoleRescue, explain.Role}
 
 // open returns a new session like admin. Its commits do not wait for standbys, and its failed
 // statements stay out of the log. A prepared transaction can hold a lock for ever, so it does not wait long.

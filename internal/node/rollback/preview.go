@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport"
 	"github.com/holdfast-db/holdfast/internal/node/pgimport/conninfo"
+	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 	"github.com/holdfast-db/holdfast/internal/postgres/localpg"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
@@ -179,6 +180,9 @@ func (c *memberCopy) connectAtEnd(ctx context.Context, end cluster.LSN) (then *p
 	return then, nil
 }
 
+// withoutExplainRole leaves out a role whose memberships the agent changes as it plans statements.
+const withoutExplainRole = " WHERE rolname <> '" + explain.Role + "'"
+
 // rightsSQL returns the query for the attributes and memberships that go back.
 func rightsSQL(carries bool) string {
 	login := "rolcanlogin, extract(epoch FROM rolvaliduntil),"
@@ -186,7 +190,7 @@ func rightsSQL(carries bool) string {
 		login = ""
 	}
 	return `SELECT rolname::text, (rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolreplication, rolbypassrls, rolconnlimit, ` + login + `
-		ARRAY(SELECT (to_jsonb(m) - 'oid' - 'grantor')::text FROM pg_auth_members m WHERE member = r.oid ORDER BY 1))::text FROM pg_authid r`
+		ARRAY(SELECT (to_jsonb(m) - 'oid' - 'grantor')::text FROM pg_auth_members m WHERE member = r.oid ORDER BY 1))::text FROM pg_authid r` + withoutExplainRole
 }
 
 // previewCarried corrects out for what is carried forward.
@@ -243,7 +247,7 @@ func (c *memberCopy) compare(ctx context.Context, then *pgx.Conn, out *api.Chang
 	if then == nil {
 		return nil
 	}
-	const rolesSQL = "SELECT rolname::text, encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') FROM pg_authid"
+	const rolesSQL = "SELECT rolname::text, encode(sha256(convert_to(coalesce(rolpassword, ''), 'UTF8')), 'hex') FROM pg_authid" + withoutExplainRole
 	if out.RolesRemoved, out.RolesRestored, out.PasswordsReverted, err = difference(ctx, now, then, rolesSQL); err != nil {
 		return fmt.Errorf("compare the roles: %w", err)
 	}

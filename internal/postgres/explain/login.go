@@ -30,8 +30,8 @@ var (
 	ErrSuperuser = errors.New("planning runs users' functions, so it needs a login that is no superuser")
 	// ErrStandby says that the login cannot get its rights on this server.
 	ErrStandby = errors.New("statements are planned on the primary only")
-	// ErrBusy says that another Session has the login.
-	ErrBusy = errors.New("other statements are being planned")
+	// ErrBusy says that another Session has the login, or that it would take one of the last connections from clients.
+	ErrBusy = errors.New("other statements are being planned, or few connections are free")
 )
 
 // A Session plans the statements of one role in one database. Close it at once, because it blocks DROP DATABASE.
@@ -75,12 +75,17 @@ const settingsSQL = `SELECT s.name, substr(setting.pair, length(s.name) + 2)
   AND (s.category LIKE 'Query Tuning%' OR s.name IN ('search_path', 'work_mem', 'hash_mem_multiplier', 'max_parallel_workers_per_gather'))
  ORDER BY setdatabase`
 
+// turnSQL takes turnLock, unless fewer than three connections are free.
+const turnSQL = `SELECT pg_is_in_recovery(), EXISTS (SELECT FROM pg_roles r WHERE rolname::text = $1 AND ` + maySuperuser + `),
+ CASE WHEN (SELECT sum(numbackends) FROM pg_stat_database) + 3 > current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+  OR EXISTS (SELECT FROM pg_database d WHERE datname::text = $2 AND datconnlimit >= 0 AND pg_stat_get_db_numbackends(d.oid) + 3 > datconnlimit)
+ THEN false ELSE pg_try_advisory_lock(` + turnLock + `) END`
+
 // Open logs in on a member's primary, with the rights and the planner's settings of role. admin is the
 // agent's session in its usual database, and must stay open until Close.
 func Open(ctx context.Context, admin *pgx.Conn, database, role string) (*Session, error) {
 	var standby, superuser, turn bool
-	const turnSQL = `SELECT pg_is_in_recovery(), EXISTS (SELECT FROM pg_roles r WHERE rolname::text = $1 AND ` + maySuperuser + `), pg_try_advisory_lock(` + turnLock + `)`
-	if err := admin.QueryRow(ctx, turnSQL, role).Scan(&standby, &superuser, &turn); err != nil {
+	if err := admin.QueryRow(ctx, turnSQL, role, database).Scan(&standby, &superuser, &turn); err != nil {
 		return nil, fmt.Errorf("look up the role: %w", err)
 	}
 	if !turn {
@@ -133,7 +138,7 @@ func prepareRole(ctx context.Context, admin *pgx.Conn, role string) error {
 	if err != nil || len(statements) == 0 {
 		return err
 	}
-	_, err = admin.Exec(ctx, "SET LOCAL lock_timeout = '50ms';\n"+strings.Join(statements, ";\n"))
+	_, err = admin.Exec(ctx, "SET TRANSACTION READ WRITE; SET LOCAL lock_timeout = '50ms';\n"+strings.Join(statements, ";\n"))
 	return err
 }
 

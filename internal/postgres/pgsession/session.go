@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -54,6 +55,11 @@ func Major(c *pgx.Conn) (major int) {
 	return major
 }
 
+var logins atomic.Int64
+
+// Logins returns the number of calls of Open, so that a diagnosis can tell this process's logins from those of clients.
+func Logins() int64 { return logins.Load() }
+
 const undefinedObject = "42704"
 
 // Open logs in with the settings of cfg and these names and values. cfg comes from this package, or
@@ -64,6 +70,7 @@ func Open(ctx context.Context, cfg *pgx.ConnConfig, changes ...string) (*pgx.Con
 		s = merge(0, AnyRole(0), s)
 	}
 	s = s.With(changes...)
+	logins.Add(1)
 	c, err := pgx.ConnectConfig(ctx, s.For(cfg))
 	for _, older := range []int{16, 13} { // the version was unknown, or another than expected
 		e, refused := errors.AsType[*pgconn.PgError](err)

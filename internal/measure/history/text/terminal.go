@@ -27,7 +27,7 @@ func Incidents(p history.Period, now time.Time, all bool) string {
 		}
 		b.WriteString(termtext.Fit(fmt.Sprintf("%d. %s: %s", n+1, Cause(i), Where(i, now.Location())), 2))
 		if n < inFull {
-			b.WriteString(incident(p, i))
+			b.WriteString(incident(p, i, now.Location()))
 		}
 	}
 	if len(p.Incidents) > inFull {
@@ -47,8 +47,34 @@ func Incidents(p history.Period, now time.Time, all bool) string {
 	return b.String() + notes(Caveats(p, now))
 }
 
-func incident(p history.Period, i history.Incident) string {
-	return termtext.Fit("  "+i.Text+" "+Meanwhile(p, i), lines) + show.Sessions(i.Sessions) + termtext.Fit("  Advice: "+i.Advice, lines)
+func incident(p history.Period, i history.Incident, zone *time.Location) string {
+	text := termtext.Fit("  "+i.Text+" "+Meanwhile(p, i), lines) + show.Sessions(i.Sessions) + plan(i.Plan, "  ")
+	if len(i.JustBefore) > 0 {
+		text += termtext.Fit("  "+JustBefore(i.JustBefore, zone), lines)
+	}
+	for _, e := range i.Effects {
+		text += termtext.Fit("  Effect: "+e.Text, 3)
+	}
+	return text + termtext.Fit("  Next step: "+i.Advice, lines)
+}
+
+// plan shows both shapes if it has changed. p may be nil.
+func plan(p *history.Plan, indent string) (text string) {
+	steps := func(title, shape string) {
+		text += termtext.Fit(indent+title+":", 2)
+		for step := range strings.SplitSeq(shape, "\n") {
+			text += termtext.Fit(indent+"    "+step, 1)
+		}
+	}
+	switch {
+	case p == nil:
+	case p.Before == "":
+		steps("Plan ("+PlanKind(*p)+")", p.Steps)
+	default:
+		steps("Plan before", p.Before)
+		steps("Plan after ("+PlanKind(*p)+")", p.Steps)
+	}
+	return text
 }
 
 // Moment is Incidents for a short period. If that was quiet, it adds the verdict on its busiest
@@ -75,7 +101,7 @@ func Moment(p, around history.Period, now time.Time) string {
 }
 
 // Ranking lists up to limit statements of each kind.
-func Ranking(r history.Ranking, now time.Time, limit int) string {
+func Ranking(r history.Ranking, now time.Time, limit int, withPlans bool) string {
 	var b strings.Builder
 	span, total := Span(r.Span, now.Location()), history.TotalSeconds(r.Statements)
 	if len(r.Statements) == 0 {
@@ -85,6 +111,9 @@ func Ranking(r history.Ranking, now time.Time, limit int) string {
 	}
 	for n, s := range r.Statements[:min(limit, len(r.Statements))] {
 		b.WriteString("\n" + statement(n, Cost(s, total), s))
+		if withPlans {
+			b.WriteString(plan(s.Plan, "   "))
+		}
 	}
 	switch baseline := Span(r.Baseline, now.Location()); {
 	case len(r.Slower) > 0:
@@ -95,11 +124,30 @@ func Ranking(r history.Ranking, now time.Time, limit int) string {
 	for n, s := range r.Slower[:min(limit, len(r.Slower))] {
 		b.WriteString("\n" + statement(n, Slowdown(s), s.Statement))
 	}
+	b.WriteString(planChanges(r.PlanChanges, now.Location(), limit))
 	caveats := Caveats(history.Period{Missing: r.Missing}, now)
+	if note := WholeMinutes(r.Span, now.Location()); note != "" && len(r.Statements) > 0 {
+		caveats = append(caveats, note)
+	}
 	if r.UntotalledS > 0 {
 		caveats = append(caveats, WithoutTotals)
 	}
 	return b.String() + notes(caveats)
+}
+
+// planChanges lists the latest, the newest first.
+func planChanges(changes []history.PlanChange, zone *time.Location, limit int) (text string) {
+	if len(changes) > 0 {
+		text = "\nPlans that changed:\n"
+	}
+	for n := range min(limit, len(changes)) {
+		c := changes[len(changes)-1-n]
+		text += "\n" + termtext.Fit(fmt.Sprintf("%d. %s, database %s", n+1, Span(c.Span, zone), c.Database), 2) + termtext.Fit("      "+c.Statement, lines) + plan(&c.Plan, "   ")
+		if len(c.JustBefore) > 0 {
+			text += termtext.Fit("   "+JustBefore(c.JustBefore, zone), lines)
+		}
+	}
+	return text
 }
 
 func statement(n int, cost string, s history.Statement) string {

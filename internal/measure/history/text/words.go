@@ -73,6 +73,36 @@ func Meanwhile(p history.Period, i history.Incident) string {
 	return "At the same time: " + strings.Join(work, ", ") + "."
 }
 
+// PlanKind says how far a plan can be trusted.
+func PlanKind(p history.Plan) string {
+	if p.Generic {
+		return "generic, so the one that ran may differ"
+	}
+	return "for the values of one call"
+}
+
+// JustBefore is a sentence on changes, or "".
+func JustBefore(changes []history.Change, zone *time.Location) string {
+	if len(changes) == 0 {
+		return ""
+	}
+	var clauses []string
+	for _, c := range changes {
+		clauses = append(clauses, c.Text+" (by "+c.At.In(zone).Format(time.TimeOnly)+")")
+	}
+	return "Just before: " + strings.Join(clauses, "; ") + "."
+}
+
+// WholeMinutes says that a short period has the statements of the minutes around it too, or returns "".
+func WholeMinutes(s history.Span, zone *time.Location) string {
+	const negligibleFrom = 20 * time.Minute
+	whole := history.Span{From: s.From.Truncate(time.Minute), To: s.To.Add(time.Minute - 1).Truncate(time.Minute)}
+	if whole.Length() == s.Length() || s.Length() >= negligibleFrom {
+		return ""
+	}
+	return "Statements are counted by the minute, so these are from " + Span(whole, zone) + "."
+}
+
 // Verdict is one sentence on a period. It calls no time quiet that was not recorded.
 func Verdict(p history.Period, now time.Time) string {
 	zone, n := now.Location(), len(p.Incidents)+p.Omitted
@@ -150,12 +180,20 @@ func Duration(seconds float64) string {
 func Cost(s history.Statement, totalS float64) string {
 	text := fmt.Sprintf("%s (%.0f %%)", Duration(s.Seconds()), 100*s.Seconds()/max(totalS, 1e-9))
 	switch {
-	case s.Calls == 1:
-		return text + ", 1 call"
-	case s.Calls > 1:
-		return text + fmt.Sprintf(", %.0f calls of %s", s.Calls, Duration(s.MeanMs()/1000))
+	case s.Calls == 0:
+	case s.Seconds() > 1.05*s.Ms/1000: // the samples have seen more than the calls account for
+		return text + fmt.Sprintf(", of which %s executing %s", Duration(s.Ms/1000), calls(s))
+	default:
+		return text + ", " + calls(s)
 	}
 	return text + ", seen only in samples"
+}
+
+func calls(s history.Statement) string {
+	if s.Calls == 1 {
+		return "1 call"
+	}
+	return fmt.Sprintf("%.0f calls of %s", s.Calls, Duration(s.MeanMs()/1000))
 }
 
 // Details has what else stands out about a statement.
@@ -170,6 +208,7 @@ func Details(s history.Statement) string {
 	add(s.Database != "" && !s.Elsewhere, "database "+s.Database)
 	add(s.Database != "" && s.Elsewhere, "database "+s.Database+" and others")
 	add(s.Role != "", "role "+s.Role)
+	add(diagnose.IsPoolStatement(s.Text), "sent by holdfast's pool or another tool")
 	add(s.LongestS >= 1, "longest "+diagnose.Age(s.LongestS))
 	add(s.LockS > 0, diagnose.Age(s.LockS)+" in lock waits")
 	add(s.Calls > 0 && s.Seconds()-s.LockS > 1+2*s.Ms/1000, "mostly in planning, commits or calls that failed")

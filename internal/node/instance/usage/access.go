@@ -15,7 +15,7 @@ const hasTablesSQL = `EXISTS (SELECT FROM pg_class WHERE oid >= 16384 AND relkin
 // application's if it has tables or is the only one. Applications log in as a database's owner or
 // as an ordinary role, or else as a superuser. The most specific setting wins.
 const accessSQL = `WITH databases AS (SELECT * FROM pg_database WHERE NOT datistemplate AND datconnlimit <> -2),
-	ordinary AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND NOT rolsuper AND rolname NOT IN ('holdfast_replication', 'holdfast_rewind')),
+	ordinary AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND NOT rolsuper AND rolname !~ '^holdfast_(replication|rewind|explain|undo)$'),
 	sessions AS MATERIALIZED (SELECT datid, usesysid FROM pg_stat_activity WHERE backend_type = 'client backend'),
 	logins AS NOT MATERIALIZED (SELECT d.oid AS datid, rolname, CASE
 		WHEN NOT datallowconn THEN 'ALLOW_CONNECTIONS is false'

@@ -51,7 +51,7 @@ func rolesSQL(catalog, password string) string {
 			'options', 'INHERIT ' || (to_json(m) ->> 'inherit_option') || ', SET ' || (to_json(m) ->> 'set_option'),
 			'grantor', (SELECT g.rolname FROM pg_roles g WHERE g.oid = grantor AND g.oid <> 10))
 		FROM pg_auth_members m WHERE member = r.oid ORDER BY pg_get_userbyid(roleid), grantor) AS memberof
-FROM ` + catalog + ` r WHERE rolname !~ '^(pg_|holdfast$|holdfast_(replication|rewind|rescue)$)' ORDER BY rolname`
+FROM ` + catalog + ` r WHERE rolname !~ '^(pg_|holdfast$|holdfast_(replication|rewind|rescue|explain)$)' ORDER BY rolname`
 }
 
 // Read also reports whether the passwords were readable.

@@ -1,0 +1,366 @@
+package history
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+	"github.com/holdfast-db/holdfast/internal/postgres/explain"
+	"github.com/holdfast-db/holdfast/internal/text/units"
+)
+
+// The causes that only a comparison with earlier windows shows.
+const (
+	CauseDroppedIndex  = "dropped index"
+	CausePlanChange    = "plan change"
+	CauseSchemaChange  = "schema change"
+	CauseSettingChange = "setting change"
+	CauseMissingIndex  = "missing index"
+	CauseStatistics    = "stale statistics"
+	CauseBloat         = "table bloat"
+	CauseTempFiles     = "temporary files"
+	CauseBulkWrite     = "bulk write"
+	CauseHeavy         = "heavy statement"
+	CauseSlower        = "slower statement"
+	CauseSurge         = "statement surge"
+	CauseTraffic       = "more traffic"
+	CauseOthers        = "other programs"
+)
+
+const (
+	pageSize = 8192
+	// manyPages a call make a statement's way to its rows matter, and manyDead rows those of a table.
+	manyPages, manyDead = 50, 1000
+	// emptyPageRows is below what wide rows give, because TOAST shortens a row to a quarter of a page.
+	emptyPageRows = 3
+)
+
+// A culprit is a suspect with all that is known of it.
+type culprit struct {
+	suspect
+	plan    *planned // nil if it has none
+	changes []change // the latest first
+	clues   diagnose.Clues
+	scanned []string // see diagnose.Window
+}
+
+func (j *judge) culprit(s suspect, clues diagnose.Clues, now time.Time) culprit {
+	c := culprit{suspect: s, plan: j.plans.statements[s.Text], clues: clues, scanned: j.scanned}
+	if !s.onset.IsZero() {
+		now = s.onset
+	}
+	c.changes = j.plans.concerning(s.Text, s.Database, now.Add(-changeAge))
+	if c.plan != nil && c.plan.Database != s.Database {
+		c.plan = nil
+	}
+	return c
+}
+
+// A reason is a cause, a sentence on it, and the next step.
+type reason struct{ cause, text, advice string }
+
+// rootCause returns the first reason that the evidence proves. The order is that in which one can bring about the next.
+func (c culprit) rootCause() *reason {
+	for _, rule := range []func() *reason{c.droppedIndex, c.deadRows, c.planChange, c.schemaChange, c.longVersionChains, c.staleStatistics, c.missingIndex, c.hiddenScan} {
+		if r := rule(); r != nil {
+			return r
+		}
+	}
+	return nil
+}
+
+// incident fills i with the culprit's story.
+func (c culprit) incident(i Incident) Incident {
+	r := c.rootCause()
+	if r == nil {
+		r = c.kindOfWork()
+	}
+	i.Finding = diagnose.Finding{Cause: r.cause, Text: r.text + " " + c.figures(), Advice: r.advice,
+		Sessions: []diagnose.Session{{User: c.Role, Database: c.Database, Statement: c.Text}}}
+	if r.cause == diagnose.CauseVacuum {
+		i.Sessions, i.Acute = slices.Concat(c.clues.Holder.Sessions, i.Sessions), true
+	}
+	i.Changed, i.Victim = true, r.cause == CauseSlower && !c.worksMore()
+	i.Plan = c.plan.shown()
+	if c.planChanged() {
+		i.Plan = new(c.plan.replaced)
+	}
+	i.JustBefore = told(slices.DeleteFunc(slices.Clone(c.changes), func(x change) bool { return x.Kind == diagnose.Statistics && r.cause != CausePlanChange }))
+	return i
+}
+
+// figures says what a call costs, and how often it runs.
+func (c culprit) figures() string {
+	text := fmt.Sprintf("A call took %s ms", figure(c.MeanMs()))
+	switch {
+	case c.slower && grew(c.usual.pages, c.now.pages):
+		return text + fmt.Sprintf(" and touched %.0f pages, against %s ms and %.0f pages before.", c.now.pages, figure(c.usualMs), c.usual.pages)
+	case c.slower:
+		return text + fmt.Sprintf(", against %s ms before.", figure(c.usualMs))
+	case c.now.pages >= manyPages:
+		text += fmt.Sprintf(" and touched %.0f pages", c.now.pages)
+	}
+	text += fmt.Sprintf(". It ran %s times a second", figure(c.rate))
+	switch {
+	case c.risen && c.usualRate == 0:
+		return text + ", and had not run before."
+	case c.risen:
+		return text + fmt.Sprintf(", against %s before.", figure(c.usualRate))
+	}
+	return text + "."
+}
+
+// figure has two digits, or all before the point.
+func figure(v float64) string {
+	if v >= 10 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return strings.TrimSuffix(strings.TrimRight(fmt.Sprintf("%.*f", 1+compareBools(v < 1, false)+compareBools(v < 0.1, false), v), "0"), ".")
+}
+
+func (c culprit) tables() []explain.Table {
+	if c.plan == nil {
+		return nil
+	}
+	return c.plan.Tables
+}
+
+// planChanged reports whether a new plan came with the slowdown.
+func (c culprit) planChanged() bool {
+	const farSlower = 20
+	if !c.slower || c.plan == nil || c.plan.replacedAt.Before(c.onset.Add(-time.Minute)) {
+		return false
+	}
+	return !c.plan.dependsOnValue || c.worksMore() || c.MeanMs() >= farSlower*c.usualMs
+}
+
+func (c culprit) droppedIndex() *reason {
+	for _, x := range c.changes {
+		used := c.planChanged() && slices.Contains(strings.Fields(c.plan.replaced.Before), x.Name)
+		if x.Kind == diagnose.Index && x.Gone && (used || c.worksMore() && !c.planChanged()) {
+			return &reason{CauseDroppedIndex, "A statement became slower when " + x.Text + ".", "Create that index again, with CREATE INDEX CONCURRENTLY."}
+		}
+	}
+	return nil
+}
+
+// deadRows finds a table of which the statement mostly reads dead rows or empty pages.
+func (c culprit) deadRows() *reason {
+	if c.now.pages < manyPages && !c.worksMore() {
+		return nil
+	}
+	for _, t := range c.tables() {
+		const bulk = 1000 // rows a call, whose old versions are the statement's own work
+		mostlyDead := t.Dead >= max(manyDead, t.Rows) && c.now.rows < bulk
+		switch {
+		case mostlyDead && c.clues.Holder != nil:
+			return c.heldBack(t)
+		case mostlyDead:
+			return &reason{diagnose.CauseVacuumBehind, fmt.Sprintf("Vacuum has left %.0f dead rows in %s, beside %.0f live ones, and a statement has to pass them.", t.Dead, t, t.Rows),
+				"Run VACUUM on " + t.String() + ", and check that autovacuum is on for it."}
+		case t.Pages >= 10*manyPages && t.Rows > 0 && t.Rows < emptyPageRows*t.Pages && c.now.pages >= t.Pages/2 && c.now.rows < bulk:
+			return &reason{CauseBloat, fmt.Sprintf("A statement reads all of %s, which is mostly empty: it has %.0f rows in %s.", t, t.Rows, units.Bytes(pageSize*t.Pages)),
+				"Rewrite " + t.String() + " with pg_repack, or with VACUUM FULL at a time when it may be locked."}
+		}
+	}
+	return nil
+}
+
+// longVersionChains finds dead rows that are few beside their table, but lie in the statement's way.
+func (c culprit) longVersionChains() *reason {
+	samePlanWorksMore := c.slower && grew(c.usual.pages, c.now.pages) && !grew(c.usual.rows, c.now.rows)
+	if c.clues.Holder == nil || !samePlanWorksMore {
+		return nil
+	}
+	for _, t := range c.tables() {
+		if t.Dead >= manyDead && !c.readsAll(t) {
+			return c.heldBack(t)
+		}
+	}
+	return nil
+}
+
+func (c culprit) heldBack(t explain.Table) *reason {
+	return &reason{diagnose.CauseVacuum, fmt.Sprintf("%s A statement has to pass the %.0f dead rows of %s.", c.clues.Holder.Text, t.Dead, t), withoutPIDs(c.clues.Holder.Advice)}
+}
+
+func (c culprit) planChange() *reason {
+	if !c.planChanged() {
+		return nil
+	}
+	if r := c.schemaChange(); r != nil {
+		r.text = strings.Replace(r.text, "became slower", "got a slower plan", 1)
+		return r
+	}
+	if r := c.staleStatistics(); r != nil {
+		r.text = "A statement got a slower plan. " + r.text
+		return r
+	}
+	r := &reason{CausePlanChange, "A statement got a slower plan.", "Run it with EXPLAIN (ANALYZE) in a transaction that you roll back, and compare the estimated rows with the actual ones."}
+	if c.plan.dependsOnValue {
+		r.text = "A statement got a slower plan for the values that it was sent with."
+	}
+	if at := slices.IndexFunc(c.changes, func(x change) bool { return x.Kind == diagnose.Statistics }); at >= 0 {
+		r.text = "A statement got a slower plan after " + c.changes[at].Text + "."
+		r.advice = "Check the statistics of " + c.changes[at].Table + " in pg_stats. If they misjudge a column, raise its statistics target or correct its n_distinct, and run ANALYZE again."
+	}
+	return r
+}
+
+// schemaChange blames a change that came with the slowdown.
+func (c culprit) schemaChange() *reason {
+	if !c.slower {
+		return nil
+	}
+	// One that is slower without more work may be a victim of the load, so its change must be closer.
+	earliest := c.onset.Add(-2 * diagnose.WindowLength)
+	if c.worksMore() || c.planChanged() {
+		earliest = c.onset.Add(-time.Minute)
+	}
+	for _, x := range c.changes {
+		switch {
+		case x.at.Before(earliest) || x.Since.After(c.onset.Add(diagnose.WindowLength)) || x.Kind == diagnose.Statistics:
+		case x.Kind == diagnose.Setting:
+			return &reason{CauseSettingChange, "A statement became slower after " + x.Text + ".", "Take that change back, or make it only for the sessions that need it."}
+		default:
+			return &reason{CauseSchemaChange, "A statement became slower after " + x.Text + ".",
+				"Review that change. Run the statement with EXPLAIN (ANALYZE, BUFFERS) in a transaction that you roll back, which also times its triggers."}
+		}
+	}
+	return nil
+}
+
+// staleStatistics finds a table that has changed so much that the planner cannot know it.
+func (c culprit) staleStatistics() *reason {
+	if c.now.pages < manyPages || c.now.walRecords >= manyPages || c.missingIndex() != nil && !c.planChanged() {
+		return nil
+	}
+	for _, t := range c.tables() {
+		isRead := slices.ContainsFunc(c.plan.best().Root.All(), func(n explain.Node) bool { return n.Table == t.Name && n.Type != "ModifyTable" })
+		if isRead && t.Changed >= max(10*manyDead, t.Rows/5) {
+			return &reason{CauseStatistics, fmt.Sprintf("The planner's statistics of %s are stale: %.0f of its %.0f rows have changed since the last ANALYZE.", t, min(t.Changed, t.Rows), t.Rows),
+				"Run ANALYZE on " + t.String() + ", and after each bulk load."}
+		}
+	}
+	return nil
+}
+
+// readsAll reports whether the plan scans a large table, and the pages of the real calls bear that out.
+func (c culprit) readsAll(t explain.Table) bool {
+	return c.scanOf(t) != nil && t.Pages >= 2*manyPages && c.now.pages >= t.Pages/4
+}
+
+func (c culprit) scanOf(t explain.Table) *explain.Node {
+	for _, n := range c.plan.best().Root.All() {
+		if n.Type == "Seq Scan" && n.Schema == t.Schema && n.Table == t.Name {
+			return &n
+		}
+	}
+	return nil
+}
+
+func (c culprit) missingIndex() *reason {
+	const fewOf = 20
+	for _, t := range c.tables() {
+		if !c.readsAll(t) || c.now.rows > t.Rows/fewOf || c.now.tempPages > 0 {
+			continue
+		}
+		if how := unindexedUse(c.plan.best().Root, *c.scanOf(t), t); how != "" {
+			return &reason{CauseMissingIndex, fmt.Sprintf("A statement reads all %.0f rows of %s to %s.", t.Rows, t, how),
+				"Run `holdfast indexes`, which gives the CREATE INDEX statement if an index would serve it."}
+		}
+	}
+	return nil
+}
+
+// unindexedUse says for what a plan needs columns of a scanned table that no index serves, or returns "".
+func unindexedUse(root, scan explain.Node, t explain.Table) string {
+	var filtered, joined, sorted []string
+	for _, f := range scan.Filter {
+		switch {
+		case f.Operator == "<>" || f.Operator == "IS NOT NULL":
+		case f.Function != "":
+			filtered = append(filtered, f.Function+"("+f.Column+")")
+		case f.Operator == "":
+			filtered = append(filtered, "an expression with "+f.Column)
+		case strings.Contains(f.Operator, "~"):
+			filtered = append(filtered, "a pattern in "+f.Column)
+		case !slices.Contains(t.Indexed, f.Column):
+			filtered = append(filtered, f.Column)
+		}
+	}
+	selective, limited := false, false
+	for _, n := range root.All() {
+		selective = selective || n.Alias != scan.Alias && len(n.Filter)+len(n.IndexCond) > 0
+		limited = limited || n.Type == "Limit"
+		for _, pair := range n.Joins {
+			for _, column := range pair {
+				if column.Alias == scan.Alias && !slices.Contains(t.Indexed, column.Name) {
+					joined = append(joined, column.Name)
+				}
+			}
+		}
+		if len(n.SortKeys) > 0 && n.SortKeys[0].Alias == scan.Alias && len(n.Children) == 1 && n.Children[0].Alias == scan.Alias && !slices.Contains(t.Indexed, n.SortKeys[0].Name) {
+			sorted = append(sorted, n.SortKeys[0].Name)
+		}
+	}
+	const fewOf = 10
+	switch {
+	case len(filtered) > 0 && (scan.Rows <= t.Rows/fewOf || limited):
+		return "filter by " + strings.Join(slices.Compact(filtered), " and ") + ", which no index serves"
+	case len(joined) > 0 && selective:
+		return "join on " + joined[0] + ", which has no index"
+	case len(sorted) > 0 && limited:
+		return "find the first by " + sorted[0] + ", which has no index"
+	}
+	return ""
+}
+
+// hiddenScan finds a table that is scanned for each call, although the plan does not have it.
+func (c culprit) hiddenScan() *reason {
+	if c.plan == nil || len(c.scanned) == 0 || c.now.pages < 2*manyPages || c.now.pages < 10*c.now.rows {
+		return nil
+	}
+	table := c.scanned[0]
+	if slices.ContainsFunc(c.tables(), func(t explain.Table) bool { return t.String() == table || c.readsAll(t) }) {
+		return nil
+	}
+	if strings.HasPrefix(strings.ToUpper(c.Text), "DELETE") {
+		return &reason{CauseMissingIndex, "For each row that a statement deletes, a foreign key or a trigger reads all of " + table + ".",
+			"Run `holdfast indexes`, which gives the CREATE INDEX statement for a foreign key without an index."}
+	}
+	return &reason{CauseMissingIndex, "A function or a trigger of a statement reads all of " + table + ".", "Add an index on the columns by which that function reads " + table + "."}
+}
+
+// kindOfWork describes a statement whose cost has no deeper cause in the evidence.
+func (c culprit) kindOfWork() *reason {
+	walRate := c.WALBytes / c.Calls * c.rate
+	switch {
+	case c.now.tempPages >= manyPages && !(c.slower && grew(c.usual.rows, c.now.rows)):
+		return &reason{CauseTempFiles, fmt.Sprintf("A statement's sort or hash does not fit in work_mem, and spills %s a call to temporary files.", units.Bytes(pageSize*c.now.tempPages)),
+			"Let it sort fewer rows or use an index, or raise work_mem for this statement alone."}
+	case c.slower:
+		text, advice := explainSlowdown(c.usual, c.now)
+		return &reason{CauseSlower, text, advice}
+	case walRate >= heavyWAL:
+		return &reason{CauseBulkWrite, fmt.Sprintf("A statement wrote %s of WAL a second, and changed %.0f rows a call.", units.Bytes(walRate), c.now.rows),
+			"Run it in smaller batches with pauses between them, or at a quieter time."}
+	}
+	text := "One statement made most of the server's work."
+	if at := slices.IndexFunc(c.tables(), c.readsAll); at >= 0 {
+		text += fmt.Sprintf(" It reads all %.0f rows of %s.", c.tables()[at].Rows, c.tables()[at])
+	}
+	switch {
+	case strings.Contains(strings.ToUpper(c.Text), " OFFSET ") && c.now.pages >= manyPages:
+		return &reason{CauseHeavy, text + " It passes every row before its OFFSET.", "Page by key: ask for the rows after the last one, in place of OFFSET."}
+	case c.now.rows >= manyDead:
+		return &reason{CauseHeavy, text + fmt.Sprintf(" It returns %.0f rows a call.", c.now.rows), "Look for a missing LIMIT or filter. If it is an export, run it on a standby."}
+	case c.now.pages < manyPages && c.MeanMs() < 1:
+		return &reason{CauseSurge, text, surgeAdvice}
+	case c.now.pages < manyPages:
+		return &reason{CauseHeavy, text + " It reads little, so its time goes to computing or waiting.", computingAdvice}
+	}
+	return &reason{CauseHeavy, text, "Tune it with EXPLAIN (ANALYZE, BUFFERS). If it is a report, run it less often or on a standby."}
+}

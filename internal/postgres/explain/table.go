@@ -1,0 +1,86 @@
+package explain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// A Table has the facts that tell why a plan is costly.
+type Table struct {
+	Schema, Name string
+	Pages        float64
+	// Rows is the larger of the planner's and the statistics' estimate. Changed counts the rows since the last ANALYZE.
+	Rows, Dead, Changed float64
+	// Indexed has the first column of each valid index without a predicate.
+	Indexed []string
+}
+
+func (t Table) String() string { return t.Schema + "." + t.Name }
+
+const tablesSQL = `SELECT nspname::text, relname::text, (pg_relation_size(c.oid) / 8192)::float8, greatest(reltuples, pg_stat_get_live_tuples(c.oid))::float8,
+ pg_stat_get_dead_tuples(c.oid)::float8, pg_stat_get_mod_since_analyze(c.oid)::float8,
+ ARRAY(SELECT attname::text FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL)
+ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE (nspname, relname) IN (SELECT * FROM unnest($1::name[], $2::name[])) ORDER BY 3 DESC LIMIT 20`
+
+// Tables returns the largest of the tables that these steps read or write.
+func (s *Session) Tables(ctx context.Context, steps []Node) ([]Table, error) {
+	var schemas, names []string
+	for _, n := range steps {
+		if n.Table != "" {
+			schemas, names = append(schemas, n.Schema), append(names, n.Table)
+		}
+	}
+	if len(names) == 0 {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, planTimeout)
+	defer cancel()
+	_, _ = s.conn.Exec(ctx, "BEGIN; SET LOCAL search_path = pg_catalog") // after a failure, the query fails too
+	rows, _ := s.conn.Query(ctx, tablesSQL, pgx.QueryExecModeExec, schemas, names)
+	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Table])
+	_, rollback := s.conn.Exec(ctx, "ROLLBACK")
+	if err := errors.Join(err, rollback); err != nil {
+		return nil, fmt.Errorf("read the tables' statistics: %w", err)
+	}
+	return tables, nil
+}
+
+// passive steps come and go with small changes of an estimate, and leave the way to the rows as it is.
+var passive = map[string]bool{"Gather": true, "Gather Merge": true, "Hash": true, "Materialize": true, "Memoize": true, "Result": true, "Subquery Scan": true}
+
+// Shape returns the steps as indented lines, without estimates or conditions. Equal shapes reach the rows in the same way.
+func (p Plan) Shape() string {
+	const mostLines = 16
+	lines := p.Root.shape("")
+	if len(lines) > mostLines {
+		lines = append(lines[:mostLines-1], "…")
+	}
+	return strings.Join(lines, "\n")
+}
+
+func (n Node) shape(parent string) (lines []string) {
+	if passive[n.Type] && len(n.Children) > 0 || n.Type == "Aggregate" && parent == n.Type { // the second is a worker's part
+		for _, child := range n.Children {
+			lines = append(lines, child.shape(parent)...)
+		}
+		return lines
+	}
+	line := n.Type
+	if n.Index != "" {
+		line += " using " + n.Index
+	}
+	if n.Table != "" {
+		line += " on " + n.Table
+	}
+	lines = []string{line}
+	for _, child := range n.Children {
+		for _, line := range child.shape(n.Type) {
+			lines = append(lines, "  "+line)
+		}
+	}
+	return lines
+}
