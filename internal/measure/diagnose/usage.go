@@ -38,7 +38,7 @@ type Usage struct {
 
 // poolStatement matches the queries with which holdfast's pool restores settings and reads catalogs, as an application's role.
 var poolStatement = regexp.MustCompile(`^SELECT (?:\(SELECT )?pg_catalog\.(?:set_config|encode|current_setting|count|sum|concat)\(` +
-	`|^SELECT oid FROM pg_catalog\.pg_database |^WITH (?:own|builtin|functions) AS \(SELECT [^()]*(?:pg_catalog\.|proname)`)
+	`|^SELECT oid FROM pg_catalog\.pg_database |^WITH (?:own|builtin|functions) AS \(SELECT .{0,40}(?:pg_catalog\.|proname)|pg_catalog\.pg_listening_channels\(\)`)
 
 // IsPoolStatement reports whether a text is that of the pool's own work, which is no application's.
 func IsPoolStatement(text string) bool { return poolStatement.MatchString(text) }

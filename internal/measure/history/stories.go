@@ -97,8 +97,11 @@ func (i Incident) explains(e Incident) bool {
 		return prevails
 	case i.Cause == diagnose.CauseLongStatement && i.sharesStatement(e):
 		return e.depth() < rooted
+	case i.Cause == diagnose.CauseVacuum: // it may last for days, in which much else can happen
+		ofDeadRows := e.depth() == vague || slices.Contains(ofOwnWork, e.Cause) || e.isQueue()
+		return e.Cause == diagnose.CauseVacuumBehind && !e.Changed || i.Changed && ofDeadRows && e.depth() < rooted
 	case i.lurks():
-		return i.Cause == diagnose.CauseVacuum && e.Cause == diagnose.CauseVacuumBehind && !e.Changed
+		return false
 	case slices.Contains(stoppers, i.Cause):
 		return e.depth() <= loaded || e.isQueue() || slices.Contains([]string{diagnose.CauseRowLocks, diagnose.CauseLongStatement, diagnose.CauseLag}, e.Cause)
 	case e.depth() <= loaded:
