@@ -21,11 +21,13 @@ const (
 	Setting    ObjectKind = "setting"
 	Statistics ObjectKind = "statistics"
 	Table      ObjectKind = "table"
+	Columns    ObjectKind = "columns"
+	Privileges ObjectKind = "privileges"
 )
 
 // A Change is a difference between two readings of a database's catalog.
 type Change struct {
-	Kind     ObjectKind // one of the constants, or trigger, policy, foreign key or view
+	Kind     ObjectKind // one of the constants, or trigger, policy, constraint, foreign key or view
 	Database string
 	Name     string
 	Table    string    // with its schema; "" for a function or a setting
@@ -48,7 +50,7 @@ type objectID struct {
 
 const (
 	// mostObjects bounds the memory. A larger schema has no Changes.
-	mostObjects = 20000
+	mostObjects = 30000
 	// mostSchemas is the number of databases whose objects are remembered.
 	mostSchemas = 8
 	// schemaAge is the longest time between two readings that are compared.
@@ -56,10 +58,13 @@ const (
 )
 
 // objectsSQL locks no user's table. A setting that takes text may hold a secret, and is left out.
-var objectsSQL = fmt.Sprintf(`WITH t AS MATERIALIZED (SELECT c.oid, nspname || '.' || relname AS name, relname, relkind, relfilenode, relrowsecurity, reloptions
+var objectsSQL = fmt.Sprintf(`WITH t AS MATERIALIZED (SELECT c.oid, nspname || '.' || relname AS name, relname, relkind, relfilenode, relrowsecurity, reloptions, relacl
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm', 'v') AND relpersistence <> 't'),
  plain AS MATERIALIZED (SELECT name FROM pg_catalog.pg_settings WHERE vartype <> 'string')
 SELECT 'table', relname::text, name, concat(relfilenode, relrowsecurity, reloptions), '' FROM t WHERE relkind <> 'v'
+UNION ALL SELECT 'columns', relname, name, concat((SELECT sum(hashtext(concat(attname, atttypid, atttypmod, attnotnull))) FROM pg_catalog.pg_attribute WHERE attrelid = t.oid AND attnum > 0)), '' FROM t
+UNION ALL SELECT 'privileges', relname, name, concat(relacl), '' FROM t
+UNION ALL SELECT 'constraint', conname, name, '', '' FROM pg_catalog.pg_constraint JOIN t ON t.oid = conrelid WHERE contype = 'c'
 UNION ALL SELECT 'statistics', relname, name, concat(pg_stat_get_analyze_count(oid) + pg_stat_get_autoanalyze_count(oid)), '' FROM t WHERE relkind <> 'v'
 UNION ALL SELECT 'index', (SELECT relname FROM pg_catalog.pg_class WHERE oid = indexrelid), name, '', CASE WHEN indexprs IS NULL AND indpred IS NULL THEN
   (SELECT string_agg(attname, ', ' ORDER BY n) FROM unnest(indkey) WITH ORDINALITY k (num, n) JOIN pg_catalog.pg_attribute ON (attrelid, attnum) = (indrelid, num) WHERE n <= indnkeyatts) ELSE '' END
@@ -128,7 +133,7 @@ func compareObjects(database string, since time.Time, before, now map[objectID]o
 	for id, o := range before {
 		_, exists := now[id]
 		switch {
-		case exists || o.Kind == Statistics:
+		case exists || o.isAspect():
 		case o.Kind == Setting:
 			add(o, true, fmt.Sprintf("the setting %s was reset from %s", o.Name, o.Version))
 		case o.Kind == Index:
@@ -142,11 +147,18 @@ func compareObjects(database string, since time.Time, before, now map[objectID]o
 	return changes
 }
 
+// isAspect reports whether it comes and goes with its table.
+func (o object) isAspect() bool {
+	return o.Kind == Statistics || o.Kind == Columns || o.Kind == Privileges
+}
+
 // describe says how an object came to be as it is, or returns "" if that is nothing.
 func (o object) describe(old object, existed bool) string {
 	switch {
-	case o.Kind == Statistics && !existed:
+	case o.isAspect() && !existed:
 		return ""
+	case o.Kind == Columns || o.Kind == Privileges:
+		return fmt.Sprintf("the %s of %s changed", o.Kind, o.Table)
 	case o.Kind == Statistics:
 		return o.Table + " was analyzed"
 	case o.Kind == Setting && existed:

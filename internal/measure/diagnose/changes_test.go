@@ -35,6 +35,8 @@ func TestChanges(t *testing.T) {
 		{"CREATE TRIGGER audit AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION f()", "the trigger audit on public.t was added"},
 		{"CREATE OR REPLACE VIEW v AS SELECT a FROM t WHERE a > 0", "the view public.v was replaced"},
 		{"CREATE OR REPLACE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'", "the function f was replaced"},
+		{"ALTER TABLE t RENAME b TO c", "the columns of public.t changed"},
+		{"GRANT SELECT ON t TO app", "the privileges of public.t changed"},
 		{"CREATE POLICY own ON t USING (true)", "the policy own on public.t was added"},
 		{"ALTER ROLE app SET work_mem = '64kB'", "the setting work_mem of the role app became 64kB"},
 		{"ALTER DATABASE postgres SET jit = off", "the setting jit of this database became off"},

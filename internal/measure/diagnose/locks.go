@@ -136,6 +136,12 @@ func (a *assessor) deadlocks() {
 		advice: "The server log has the statements of each deadlock. Make transactions lock rows in the same order, and retry on SQLSTATE 40P01."}
 	if s, sightings, _ := a.typical(func(x Activity) bool { return x.Part == RowLocks }); sightings > 0 {
 		h.sessions = []Session{s}
+		isOther := func(x Activity) bool {
+			return x.Part == RowLocks && (x.Application != s.Application || x.Statement != s.Statement)
+		}
+		if other, sightings, _ := a.typical(isOther); sightings > 0 {
+			h.sessions = append(h.sessions, other)
+		}
 	}
 	if n > 1 {
 		h.explains = []string{CauseRowLocks}

@@ -50,7 +50,7 @@ func (j *judge) blame(s scene) *Incident {
 		s.addStatementEvidence(i)
 		i.JustBefore = told(j.plans.ofServer(s.base.From.Add(-time.Minute)))
 	case s.verdict != nil && !s.verdictIs(noBottleneck, backlogs):
-		i.Effects = []Effect{effectOf(verdictIncident(s.base, *s.verdict))}
+		i.addEffects(effectOf(verdictIncident(s.base, *s.verdict)))
 	}
 	return i
 }
@@ -97,20 +97,20 @@ func (j *judge) blameStatement(s scene) *Incident {
 func (s scene) surgeIncident() Incident {
 	i := s.base
 	i.Changed = true
-	i.Finding = diagnose.Finding{Cause: CauseSurge, Advice: surgeAdvice, Sessions: []diagnose.Session{{User: s.surge.Role, Database: s.surge.Database, Statement: s.surge.Text}},
-		Text: fmt.Sprintf("One statement ran %.0f times a second, against %.0f of all statements before. A call took %s ms, so its client mostly waits for round trips.",
-			s.surge.rate, s.usualRate, figure(s.surge.MeanMs()))}
+	i.Finding = diagnose.Finding{Cause: CauseSurge, Advice: surgeAdvice, Sessions: []diagnose.Session{s.surge.session()},
+		Text: fmt.Sprintf("One statement ran %.0f times a second, against %s before. A call took %s ms.",
+			s.surge.rate, figure(s.surge.usualRate), figure(s.surge.MeanMs()))}
 	return i
 }
 
 // blameLoad explains a shortage that no statement does.
 func (s scene) blameLoad() *Incident {
 	i := s.base
-	short := s.verdictIs(noBottleneck, []string{diagnose.CauseCPU, diagnose.CauseCPUWork, diagnose.CauseReplication, diagnose.CauseFlush, diagnose.CauseScans})
+	short := s.verdictIs(noBottleneck, []string{diagnose.CauseCPU, diagnose.CauseCPUWork, diagnose.CauseScans})
 	switch {
 	case s.stalled:
 		return nil
-	case short && s.moreTraffic():
+	case s.moreTraffic() && (short || s.verdictIs([]string{diagnose.CauseReplication, diagnose.CauseFlush})):
 		i.Finding = diagnose.Finding{Cause: CauseTraffic, Text: fmt.Sprintf("Clients sent %.0f statements a second, against %.0f before. No single statement explains it.", s.rate, s.usualRate),
 			Advice: "Find out where the traffic came from. If it is wanted, cap the application's pools or add CPUs."}
 	case (short || len(s.slower) > 0 && s.verdict == nil) && s.clues.OthersShare >= 0.5 && !s.clues.DiskShared:
@@ -130,7 +130,7 @@ func (s scene) blameLoad() *Incident {
 func (s scene) addStatementEvidence(i *Incident) {
 	if x := s.heavy; i.Cause == diagnose.CauseCheckpoints && x != nil && x.WALBytes > 0 {
 		i.Text += fmt.Sprintf(" One statement wrote %s of WAL a second.", units.Bytes(x.WALBytes/x.Calls*x.rate))
-		i.Sessions = []diagnose.Session{{User: x.Role, Database: x.Database, Statement: x.Text}}
+		i.Sessions = []diagnose.Session{x.session()}
 	}
 	set := statementSet{}
 	for _, u := range s.statements {

@@ -54,7 +54,7 @@ var mishaps = []mishap{
 	{name: "a foreign key has no index",
 		setUp:     orders + "CREATE TABLE customers AS SELECT generate_series(0, 99999) AS id; ALTER TABLE customers ADD PRIMARY KEY (id); ALTER TABLE orders ADD FOREIGN KEY (customer) REFERENCES customers",
 		statement: "SELECT note FROM orders WHERE id = 77", afterward: "DELETE FROM customers WHERE id = (SELECT max(id) FROM customers)",
-		cause: CauseMissingIndex, want: []string{"a foreign key or a trigger reads all of public.orders"}},
+		cause: CauseMissingIndex, want: []string{"CREATE INDEX CONCURRENTLY ON public.orders (customer)"}},
 	{name: "a sort spills",
 		setUp: orders, statement: "SELECT note FROM orders WHERE id = 77", afterward: "SET work_mem = '64kB'; SELECT count(DISTINCT note) FROM orders",
 		cause: CauseTempFiles, want: []string{"work_mem"}},

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -35,6 +36,8 @@ const (
 	manyPages, manyDead = 50, 1000
 	// emptyPageRows is below what wide rows give, because TOAST shortens a row to a quarter of a page.
 	emptyPageRows = 3
+	// staleShare of a table's rows is twice what makes autovacuum analyze it.
+	staleShare = 0.2
 )
 
 // A culprit is a suspect with all that is known of it.
@@ -48,14 +51,18 @@ type culprit struct {
 
 func (j *judge) culprit(s suspect, clues diagnose.Clues, now time.Time) culprit {
 	c := culprit{suspect: s, plan: j.plans.statements[s.Text], clues: clues, scanned: j.scanned}
-	if !s.onset.IsZero() {
-		now = s.onset
-	}
-	c.changes = j.plans.concerning(s.Text, s.Database, now.Add(-changeAge))
+	c.onset = cmp.Or(s.onset, now)
+	c.changes = j.plans.concerning(s.Text, s.Database, c.onset.Add(-changeAge))
+	c.changes = slices.DeleteFunc(c.changes, func(x change) bool { return c.isAfterOnset(x.Since) }) // such as the repair
 	if c.plan != nil && c.plan.Database != s.Database {
 		c.plan = nil
 	}
 	return c
+}
+
+// isAfterOnset reports whether the statement was unusual well before a moment, so that nothing since can be the cause.
+func (c culprit) isAfterOnset(t time.Time) bool {
+	return t.After(c.onset.Add(diagnose.WindowLength + 2*time.Second))
 }
 
 // A reason is a cause, a sentence on it, and the next step.
@@ -78,7 +85,7 @@ func (c culprit) incident(i Incident) Incident {
 		r = c.kindOfWork()
 	}
 	i.Finding = diagnose.Finding{Cause: r.cause, Text: r.text + " " + c.figures(), Advice: r.advice,
-		Sessions: []diagnose.Session{{User: c.Role, Database: c.Database, Statement: c.Text}}}
+		Sessions: []diagnose.Session{c.session()}}
 	if r.cause == diagnose.CauseVacuum {
 		i.Sessions, i.Acute = slices.Concat(c.clues.Holder.Sessions, i.Sessions), true
 	}
@@ -87,8 +94,17 @@ func (c culprit) incident(i Incident) Incident {
 	if c.planChanged() {
 		i.Plan = new(c.plan.replaced)
 	}
-	i.JustBefore = told(slices.DeleteFunc(slices.Clone(c.changes), func(x change) bool { return x.Kind == diagnose.Statistics && r.cause != CausePlanChange }))
+	i.JustBefore = c.justBefore(r.cause == CausePlanChange)
 	return i
+}
+
+// justBefore leaves out what is too old to be likely, and an ANALYZE unless that is asked for.
+func (c culprit) justBefore(withAnalyze bool) []Change {
+	earliest := c.onset.Add(-time.Minute)
+	if c.planChanged() {
+		earliest = c.onset.Add(-changeAge)
+	}
+	return told(slices.DeleteFunc(slices.Clone(c.changes), func(x change) bool { return x.at.Before(earliest) || x.Kind == diagnose.Statistics && !withAnalyze }))
 }
 
 // figures says what a call costs, and how often it runs.
@@ -130,7 +146,7 @@ func (c culprit) tables() []explain.Table {
 // planChanged reports whether a new plan came with the slowdown.
 func (c culprit) planChanged() bool {
 	const farSlower = 20
-	if !c.slower || c.plan == nil || c.plan.replacedAt.Before(c.onset.Add(-time.Minute)) {
+	if !c.slower || c.plan == nil || c.plan.replacedAt.Before(c.onset.Add(-time.Minute)) || c.isAfterOnset(c.plan.replacedSince) {
 		return false
 	}
 	return !c.plan.dependsOnValue || c.worksMore() || c.MeanMs() >= farSlower*c.usualMs
@@ -194,17 +210,18 @@ func (c culprit) planChange() *reason {
 		r.text = strings.Replace(r.text, "became slower", "got a slower plan", 1)
 		return r
 	}
-	if r := c.staleStatistics(); r != nil {
+	if at := slices.IndexFunc(c.changes, func(x change) bool { return x.Kind == diagnose.Statistics }); at >= 0 && c.staleTable(staleShare) == nil {
+		return &reason{CausePlanChange, "A statement got a slower plan after " + c.changes[at].Text + ".",
+			"Check the statistics of " + c.changes[at].Table + " in pg_stats. If they misjudge a column, raise its statistics target or correct its n_distinct, and run ANALYZE again."}
+	}
+	// With the same statistics, a plan changes for rows or values that they lack, however few those are.
+	if r := c.staleTable(0); r != nil {
 		r.text = "A statement got a slower plan. " + r.text
 		return r
 	}
 	r := &reason{CausePlanChange, "A statement got a slower plan.", "Run it with EXPLAIN (ANALYZE) in a transaction that you roll back, and compare the estimated rows with the actual ones."}
 	if c.plan.dependsOnValue {
 		r.text = "A statement got a slower plan for the values that it was sent with."
-	}
-	if at := slices.IndexFunc(c.changes, func(x change) bool { return x.Kind == diagnose.Statistics }); at >= 0 {
-		r.text = "A statement got a slower plan after " + c.changes[at].Text + "."
-		r.advice = "Check the statistics of " + c.changes[at].Table + " in pg_stats. If they misjudge a column, raise its statistics target or correct its n_distinct, and run ANALYZE again."
 	}
 	return r
 }
@@ -221,7 +238,7 @@ func (c culprit) schemaChange() *reason {
 	}
 	for _, x := range c.changes {
 		switch {
-		case x.at.Before(earliest) || x.Since.After(c.onset.Add(diagnose.WindowLength)) || x.Kind == diagnose.Statistics:
+		case x.at.Before(earliest) || x.Kind == diagnose.Statistics:
 		case x.Kind == diagnose.Setting:
 			return &reason{CauseSettingChange, "A statement became slower after " + x.Text + ".", "Take that change back, or make it only for the sessions that need it."}
 		default:
@@ -237,9 +254,14 @@ func (c culprit) staleStatistics() *reason {
 	if c.now.pages < manyPages || c.now.walRecords >= manyPages || c.missingIndex() != nil && !c.planChanged() {
 		return nil
 	}
+	return c.staleTable(staleShare)
+}
+
+// staleTable finds a table that the plan reads, and of which that share has changed since its ANALYZE.
+func (c culprit) staleTable(share float64) *reason {
 	for _, t := range c.tables() {
 		isRead := slices.ContainsFunc(c.plan.best().Root.All(), func(n explain.Node) bool { return n.Table == t.Name && n.Type != "ModifyTable" })
-		if isRead && t.Changed >= max(10*manyDead, t.Rows/5) {
+		if isRead && t.Changed >= max(manyDead, share*max(t.Rows, 50*manyDead)) {
 			return &reason{CauseStatistics, fmt.Sprintf("The planner's statistics of %s are stale: %.0f of its %.0f rows have changed since the last ANALYZE.", t, min(t.Changed, t.Rows), t.Rows),
 				"Run ANALYZE on " + t.String() + ", and after each bulk load."}
 		}
@@ -318,18 +340,31 @@ func unindexedUse(root, scan explain.Node, t explain.Table) string {
 	return ""
 }
 
+// uncheckedKey finds a DELETE from a table that a large one references without an index.
+func (c culprit) uncheckedKey() *reason {
+	if !strings.HasPrefix(strings.ToUpper(c.Text), "DELETE") {
+		return nil
+	}
+	for _, t := range c.tables() {
+		if len(t.Referenced) > 0 && c.plan.best().Root.Table == t.Name {
+			return &reason{CauseMissingIndex, fmt.Sprintf("The foreign key %s has no index, so each row that is deleted from %s reads that whole table.", t.Referenced[0], t),
+				"Run CREATE INDEX CONCURRENTLY ON " + t.Referenced[0] + "."}
+		}
+	}
+	return nil
+}
+
 // hiddenScan finds a table that is scanned for each call, although the plan does not have it.
 func (c culprit) hiddenScan() *reason {
-	if c.plan == nil || len(c.scanned) == 0 || c.now.pages < 2*manyPages || c.now.pages < 10*c.now.rows {
+	if c.plan == nil || c.now.pages < 2*manyPages || c.now.pages < 10*c.now.rows {
 		return nil
+	}
+	if r := c.uncheckedKey(); r != nil || len(c.scanned) == 0 {
+		return r
 	}
 	table := c.scanned[0]
 	if slices.ContainsFunc(c.tables(), func(t explain.Table) bool { return t.String() == table || c.readsAll(t) }) {
 		return nil
-	}
-	if strings.HasPrefix(strings.ToUpper(c.Text), "DELETE") {
-		return &reason{CauseMissingIndex, "For each row that a statement deletes, a foreign key or a trigger reads all of " + table + ".",
-			"Run `holdfast indexes`, which gives the CREATE INDEX statement for a foreign key without an index."}
 	}
 	return &reason{CauseMissingIndex, "A function or a trigger of a statement reads all of " + table + ".", "Add an index on the columns by which that function reads " + table + "."}
 }
@@ -347,6 +382,10 @@ func (c culprit) kindOfWork() *reason {
 	case walRate >= heavyWAL:
 		return &reason{CauseBulkWrite, fmt.Sprintf("A statement wrote %s of WAL a second, and changed %.0f rows a call.", units.Bytes(walRate), c.now.rows),
 			"Run it in smaller batches with pauses between them, or at a quieter time."}
+	}
+	const often = 20
+	if c.risen && c.usualRate > 0 && c.rate >= often {
+		return &reason{CauseSurge, "One statement ran far more often.", surgeAdvice}
 	}
 	text := "One statement made most of the server's work."
 	if at := slices.IndexFunc(c.tables(), c.readsAll); at >= 0 {

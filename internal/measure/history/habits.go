@@ -39,6 +39,9 @@ type habit struct {
 	work      work
 	tempo     tempo
 	seen      time.Time
+	// latest is the statement in the window of seen, and its rate.
+	latest Statement
+	rate   float64
 	// onset is the beginning of the windows in which the statement has been unusual, or zero.
 	onset time.Time
 }
@@ -70,6 +73,10 @@ type suspect struct {
 }
 
 func (s suspect) addedS() float64 { return (s.MeanMs() - s.usualMs) * s.Calls / 1000 }
+
+func (s suspect) session() diagnose.Session {
+	return diagnose.Session{User: s.Role, Database: s.Database, Statement: s.Text}
+}
 
 // worksMore reports whether the statement is slower by itself, and not only for the load around it.
 func (s suspect) worksMore() bool { return s.slower && s.now.outgrows(s.usual) }
@@ -153,7 +160,8 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	}
 	others, usualOthers := (all.Calls-s.Calls)/seconds, h.all.rate()-x.usualRate
 	hasHabits := h.all.calls >= habitCalls*habitCalls
-	x.risen = hasHabits && isHeavy(s, all, seconds) && x.rate >= slowerFactor*x.usualRate*max(others/max(usualOthers, 1)/2, 1)
+	stands := isHeavy(s, all, seconds) || x.rate >= surgeRate && 2*s.Calls > all.Calls
+	x.risen = hasHabits && stands && x.rate >= slowerFactor*x.usualRate*max(others/max(usualOthers, 1)/2, 1)
 
 	switch {
 	case !x.slower && !x.risen:
@@ -172,10 +180,30 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	}
 	if !x.risen || w.To.Sub(usual.onset) > habitTime {
 		usual.tempo = usual.tempo.with(s.Calls, seconds, 1)
+		if seconds < adjacent.Seconds() { // a rate that has done no harm twice is usual
+			usual.tempo.calls = max(usual.tempo.calls, min(x.rate, usual.rate)*usual.tempo.seconds)
+		}
 	}
-	usual.seen = w.To
+	usual.seen, usual.latest, usual.rate = w.To, s, x.rate
 	h.statements[s.Text] = usual
 	return x
+}
+
+// adopt takes a rate of all calls as usual, because the server has coped with it.
+func (h *habits) adopt(rate float64) { h.all.calls = rate * h.all.seconds }
+
+// fallen returns the statements whose calls a second have lately halved, and fallen by at least that much.
+func (h *habits) fallen(least float64) (all []suspect) {
+	for _, usual := range h.statements {
+		s := suspect{Statement: usual.latest, usualRate: usual.tempo.rate(), onset: usual.seen}
+		if usual.seen.Equal(h.last) {
+			s.rate = usual.rate
+		}
+		if h.last.Sub(usual.seen) < habitTime && usual.tempo.seconds >= 2*diagnose.WindowLength.Seconds() && s.usualRate-s.rate >= max(least, s.rate) {
+			all = append(all, s)
+		}
+	}
+	return all
 }
 
 // forget drops the statements that have not run lately, or all if that is not enough.

@@ -15,11 +15,11 @@ import (
 type judge struct {
 	member string
 
-	loads, rollbacks []float64           // of the last hour's windows
-	slow             []diagnose.Evidence // the last windows, while they were slow
-	habits           habits
-	plans            plans
-	scanned          []string // of the last window
+	loads, latencies, rollbacks []float64           // of the last hour's windows
+	slow                        []diagnose.Evidence // the last windows, while they were slow
+	habits                      habits
+	plans                       plans
+	scanned                     []string // of the last window
 }
 
 const (
@@ -33,7 +33,7 @@ const (
 	// slowTransactionMs is a mean time in the server that is slow on any day.
 	slowTransactionMs = 100
 	// unusualFactor is how far above the hour's lower quartile a spike is.
-	unusualFactor = 3
+	unusualFactor, unusualLatencyFactor = 3, 2
 )
 
 // CauseLoad stands for diagnose's verdicts without a bottleneck, while the load was unusually high.
@@ -84,6 +84,9 @@ func (j *judge) period(w diagnose.Window) Period {
 		stalled: slices.ContainsFunc(d.Acute, func(f diagnose.Finding) bool { return f.Stalls })}
 	var windows int
 	s.verdict, windows = j.slowVerdict(e, d, load, s.standsOut())
+	if s.verdict == nil && s.surge == nil && s.moreTraffic() {
+		j.habits.adopt(s.rate)
+	}
 	s.base.Weight *= float64(max(windows, 1))
 	for _, f := range d.Acute {
 		p.Incidents = append(p.Incidents, j.withPlan(acuteIncident(base, f, busy)))
@@ -91,9 +94,9 @@ func (j *judge) period(w diagnose.Window) Period {
 	if i := j.blame(s); i != nil {
 		p.Incidents = append(p.Incidents, *i)
 	}
-	if remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused)) && d.Rollbacks != nil {
+	if remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused), unusualFactor) && d.Rollbacks != nil {
 		base.Finding, base.Cost, base.Weight = *d.Rollbacks, rounded(busy+p.Length().Seconds()), valueOf(d.Rates.CommitsRefused)
-		p.Incidents = append(p.Incidents, base)
+		p.Incidents = append(p.Incidents, j.withFailing(base, w.To))
 	}
 	return p
 }
@@ -118,22 +121,6 @@ func acuteIncident(i Incident, f diagnose.Finding, busy float64) Incident {
 		i.Span = i.union(Span{i.To.Add(-time.Duration(f.Sessions[0].StateS) * time.Second), i.To})
 	}
 	i.Cost, i.Weight = rounded(i.Cost), rounded(i.Weight)
-	return i
-}
-
-// withPlan adds what is known of a long statement, which has no totals until it ends.
-func (j *judge) withPlan(i Incident) Incident {
-	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 {
-		return i
-	}
-	key := i.Sessions[0].Key()
-	plan := j.plans.statements[key]
-	i.Plan = plan.shown()
-	if plan != nil && plan.replacedAt.After(i.From) {
-		i.Plan = new(plan.replaced)
-	}
-	changes := j.plans.concerning(key, i.Sessions[0].Database, i.From.Add(-changeAge))
-	i.JustBefore = told(slices.DeleteFunc(changes, func(c change) bool { return c.Kind == diagnose.Statistics }))
 	return i
 }
 
@@ -186,12 +173,16 @@ func latencyVerdict(d diagnose.Diagnosis) *diagnose.Verdict {
 // isSlow tells an incident from an ordinary day, on which diagnose names a bottleneck too.
 func (j *judge) isSlow(d diagnose.Diagnosis, load diagnose.Load) bool {
 	sessions := load.Active() + load.InTransaction
-	unusualLoad := remember(&j.loads, sessions)
+	unusualLoad := remember(&j.loads, sessions, unusualFactor)
+	// More sessions alone are the morning's traffic, as long as each transaction is as fast as before.
+	unusualLatency := d.ServerMs != nil && remember(&j.latencies, *d.ServerMs, unusualLatencyFactor)
 	v := latencyVerdict(d)
 	switch {
 	case v == nil || v.Cause == diagnose.CauseIdle || v.Cause == diagnose.CauseRollbacks: // period judges those by themselves
 		return false
 	case slices.Contains(backlogs, v.Cause) && d.Server.Role == "primary":
+		return true
+	case unusualLatency && d.Clues.OthersShare >= 0.5 && valueOf(d.Rates.TPS) >= 1:
 		return true
 	case sessions < leastLoad || v.Cause == diagnose.CauseUnknown && len(d.Breakdown) == 0:
 		return false
@@ -200,12 +191,12 @@ func (j *judge) isSlow(d diagnose.Diagnosis, load diagnose.Load) bool {
 	}
 	queues := d.Host != nil && sessions >= 2*float64(d.Host.Cores)
 	slowTransactions := d.ServerMs == nil || *d.ServerMs >= slowTransactionMs
-	return unusualLoad || queues || slowTransactions || slices.Contains(shortages, v.Cause)
+	return unusualLoad && unusualLatency || queues || slowTransactions || slices.Contains(shortages, v.Cause)
 }
 
 // remember adds a value to an hour's, and reports whether it is far above those.
-func remember(hour *[]float64, value float64) (unusual bool) {
-	unusual = len(*hour) > 0 && value > unusualFactor*stats.Quantile(*hour, 0.25)
+func remember(hour *[]float64, value, factor float64) (unusual bool) {
+	unusual = len(*hour) > 0 && value > factor*stats.Quantile(*hour, 0.25)
 	*hour = append((*hour)[max(len(*hour)-rememberedWindows+1, 0):], value)
 	return unusual
 }

@@ -63,10 +63,10 @@ type planned struct {
 	read   time.Time
 	stored string   // the last shape of Stored
 	live   []string // the shapes that Live has had, the latest last
-	// replaced is the last change of either, and replacedAt when it was noticed.
-	replaced       Plan
-	replacedAt     time.Time
-	dependsOnValue bool // replaced is of Live alone, so another value may be all that has changed
+	// replaced is the last change of either. It was between the readings at replacedSince and replacedAt.
+	replaced                  Plan
+	replacedSince, replacedAt time.Time
+	dependsOnValue            bool // replaced is of Live alone, so another value may be all that has changed
 }
 
 // learn takes a window's readings, and returns the changes of plans.
@@ -88,34 +88,40 @@ func (ps *plans) learn(w diagnose.Window) (changed []PlanChange) {
 			ps.statements[reading.Text] = p
 		}
 		span := Span{p.read.Round(time.Second).UTC(), w.To.Round(time.Second).UTC()}
-		if p.learn(reading, w.To) {
-			changed = append(changed, PlanChange{Span: span, Statement: p.Text, Database: p.Database, Plan: p.replaced,
+		if before := p.learn(reading, w.To); before != "" {
+			changed = append(changed, PlanChange{Span: span, Statement: p.Text, Database: p.Database, Plan: Plan{p.stored, before, p.Stored.Generic},
 				JustBefore: told(ps.concerning(p.Text, p.Database, span.From))})
 		}
 	}
 	return changed
 }
 
-// learn reports whether the shape of Stored has changed.
-func (p *planned) learn(reading diagnose.Planned, now time.Time) (changed bool) {
+// learn returns the earlier shape of Stored if that has changed, or "".
+func (p *planned) learn(reading diagnose.Planned, now time.Time) (before string) {
+	last := p.read
 	p.Planned, p.read = reading, now
+	replace := func(plan Plan, dependsOnValue bool) {
+		p.replaced, p.dependsOnValue, p.replacedSince, p.replacedAt = plan, dependsOnValue, last, now
+	}
 	if reading.Stored != nil {
-		shape := reading.Stored.Shape()
-		if changed = p.stored != "" && shape != p.stored; changed {
-			p.replaced, p.replacedAt, p.dependsOnValue = Plan{shape, p.stored, reading.Stored.Generic}, now, false
+		if shape := reading.Stored.Shape(); shape != p.stored {
+			before, p.stored = p.stored, shape
 		}
-		p.stored = shape
 	}
-	if reading.Live == nil {
-		return changed
+	// Live is closer to what ran, so it decides if it can be compared.
+	switch hasTwo := reading.Live != nil && len(p.live) > 0; {
+	case hasTwo && p.live[len(p.live)-1] == reading.Live.Shape():
+	case hasTwo && (before != "" || !slices.Contains(p.live, reading.Live.Shape())):
+		replace(Plan{reading.Live.Shape(), p.live[len(p.live)-1], reading.Live.Generic}, before == "")
+	case before != "":
+		replace(Plan{p.stored, before, reading.Stored.Generic}, false)
 	}
-	shape := reading.Live.Shape()
-	if len(p.live) > 0 && !slices.Contains(p.live, shape) && !changed && now.Sub(p.replacedAt) > time.Minute {
-		p.replaced, p.replacedAt, p.dependsOnValue = Plan{shape, p.live[len(p.live)-1], reading.Live.Generic}, now, true
+	if reading.Live != nil {
+		shape := reading.Live.Shape()
+		p.live = append(slices.DeleteFunc(p.live, func(known string) bool { return known == shape }), shape)
+		p.live = p.live[max(len(p.live)-usualShapes, 0):]
 	}
-	p.live = append(slices.DeleteFunc(p.live, func(known string) bool { return known == shape }), shape)
-	p.live = p.live[max(len(p.live)-usualShapes, 0):]
-	return changed
+	return before
 }
 
 // best is the plan that is closest to the one that ran.
@@ -144,7 +150,8 @@ func (ps *plans) concerning(text, database string, since time.Time) (found []cha
 		_, table, _ := strings.Cut(c.Table, ".")
 		inPlan := slices.ContainsFunc(tables, func(t explain.Table) bool { return t.String() == c.Table })
 		concerns := c.Table == "" || inPlan || slices.Contains(names, strings.ToLower(table))
-		if concerns && c.Database == database && !c.at.Before(since) {
+		superseded := slices.ContainsFunc(found, func(later change) bool { return later.Kind == c.Kind && later.Name == c.Name && later.Table == c.Table })
+		if concerns && !superseded && c.Database == database && !c.at.Before(since) {
 			found = append(found, c)
 		}
 	}

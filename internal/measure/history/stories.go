@@ -104,6 +104,8 @@ func (i Incident) explains(e Incident) bool {
 		return false
 	case slices.Contains(stoppers, i.Cause):
 		return e.depth() <= loaded || e.isQueue() || slices.Contains([]string{diagnose.CauseRowLocks, diagnose.CauseLongStatement, diagnose.CauseLag}, e.Cause)
+	case i.Cause == diagnose.CauseConnections && !i.isQueue():
+		return e.depth() <= saturated || e.Cause == diagnose.CauseRollbacks
 	case e.depth() <= loaded:
 		// A few windows of another symptom are chance.
 		return prevails || i.Cost >= 3*e.Cost
@@ -202,8 +204,15 @@ func stories(incidents []Incident) []Incident {
 			again = len(all) < before
 		}
 	}
+	all = slices.DeleteFunc(all, Incident.isBlip)
 	slices.SortStableFunc(all, func(x, y Incident) int { return cmp.Compare(y.Cost, x.Cost) })
 	return all
+}
+
+// isBlip reports whether it is one window of a symptom in which few sessions waited, as on any day.
+func (i Incident) isBlip() bool {
+	const fewSessions = 3
+	return i.depth() <= loaded && !i.Changed && i.Length() <= diagnose.WindowLength+time.Second && i.Cost < fewSessions*diagnose.WindowLength.Seconds()
 }
 
 // joinOnce gives each incident, from the last, to the first other one that joins it.

@@ -70,7 +70,7 @@ func TestStoriesLoseNoCostAndNoDanger(t *testing.T) {
 		var cost float64
 		for range rapid.IntRange(1, 12).Draw(t, "count") {
 			from := rapid.IntRange(0, 30).Draw(t, "from")
-			i := during(10*from, 10*(from+rapid.IntRange(1, 30).Draw(t, "length")), rapid.SampledFrom(causes).Draw(t, "cause"), float64(rapid.IntRange(1, 99).Draw(t, "cost")))
+			i := during(10*from, 10*(from+rapid.IntRange(1, 30).Draw(t, "length")), rapid.SampledFrom(causes).Draw(t, "cause"), float64(rapid.IntRange(30, 199).Draw(t, "cost")))
 			if slices.Contains(dangers, i.Cause) || rapid.Bool().Draw(t, "acute") {
 				i = i.acute(rapid.Bool().Draw(t, "stalls"))
 			}

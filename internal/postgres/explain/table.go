@@ -17,13 +17,18 @@ type Table struct {
 	Rows, Dead, Changed float64
 	// Indexed has the first column of each valid index without a predicate.
 	Indexed []string
+	// Referenced has the foreign keys to it whose tables are large and lack an index for them, as in CREATE INDEX. The largest is first.
+	Referenced []string
 }
 
 func (t Table) String() string { return t.Schema + "." + t.Name }
 
 const tablesSQL = `SELECT nspname::text, relname::text, (pg_relation_size(c.oid) / 8192)::float8, greatest(reltuples, pg_stat_get_live_tuples(c.oid))::float8,
  pg_stat_get_dead_tuples(c.oid)::float8, pg_stat_get_mod_since_analyze(c.oid)::float8,
- ARRAY(SELECT attname::text FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL)
+ ARRAY(SELECT attname::text FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL),
+ ARRAY(SELECT format('%s (%s)', conrelid::regclass, (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey)))
+  FROM pg_constraint JOIN pg_class r ON r.oid = conrelid WHERE contype = 'f' AND confrelid = c.oid AND r.relkind = 'r' AND greatest(r.relpages, pg_stat_get_live_tuples(r.oid) / 100) >= 100
+  AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisvalid AND indkey[0] = ANY (conkey)) ORDER BY r.relpages DESC)
  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE (nspname, relname) IN (SELECT * FROM unnest($1::name[], $2::name[])) ORDER BY 3 DESC LIMIT 20`
 
 // Tables returns the largest of the tables that these steps read or write.

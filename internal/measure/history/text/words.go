@@ -3,6 +3,7 @@ package text
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -61,7 +62,9 @@ func Meanwhile(p history.Period, i history.Incident) string {
 			work = []string{"a backup"}
 		}
 	}
-	if i.Checkpointing {
+	// A checkpoint is spread over most of the time, so it says something only about waits for storage.
+	onStorage := []string{diagnose.CauseFlush, diagnose.CauseReads, diagnose.CauseWrites, diagnose.CauseIOPS, history.CauseLoad}
+	if i.Checkpointing && slices.Contains(onStorage, i.Cause) {
 		work = append(work, "a checkpoint")
 	}
 	if i.Vacuuming {
@@ -181,7 +184,7 @@ func Cost(s history.Statement, totalS float64) string {
 	text := fmt.Sprintf("%s (%.0f %%)", Duration(s.Seconds()), 100*s.Seconds()/max(totalS, 1e-9))
 	switch {
 	case s.Calls == 0:
-	case s.Seconds() > 1.05*s.Ms/1000: // the samples have seen more than the calls account for
+	case s.Seconds() > 1.05*s.Ms/1000 && Duration(s.Seconds()) != Duration(s.Ms/1000): // the samples have seen more than the calls account for
 		return text + fmt.Sprintf(", of which %s executing %s", Duration(s.Ms/1000), calls(s))
 	default:
 		return text + ", " + calls(s)
@@ -211,7 +214,7 @@ func Details(s history.Statement) string {
 	add(diagnose.IsPoolStatement(s.Text), "sent by holdfast's pool or another tool")
 	add(s.LongestS >= 1, "longest "+diagnose.Age(s.LongestS))
 	add(s.LockS > 0, diagnose.Age(s.LockS)+" in lock waits")
-	add(s.Calls > 0 && s.Seconds()-s.LockS > 1+2*s.Ms/1000, "mostly in planning, commits or calls that failed")
+	add(s.Calls > 0 && s.Seconds() > 1+2*max(s.Ms/1000, s.LockS), "mostly in planning, commits or calls that failed")
 	add(s.TempPages > 0, units.Bytes(page*s.TempPages)+" of temporary files")
 	add(page*s.ReadPages >= 1<<20, units.Bytes(page*s.ReadPages)+" read")
 	add(s.WALBytes >= 1<<20, units.Bytes(s.WALBytes)+" of WAL")

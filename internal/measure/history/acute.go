@@ -1,0 +1,59 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
+)
+
+// withPlan adds what is known of a long statement, which has no totals until it ends.
+func (j *judge) withPlan(i Incident) Incident {
+	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 || i.Sessions[0].Wait != "" && !isAtWork(i.Sessions[0].Wait) {
+		return i
+	}
+	s := Statement{Usage: diagnose.Usage{Text: i.Sessions[0].Key(), Database: i.Sessions[0].Database}}
+	c := j.culprit(suspect{Statement: s}, diagnose.Clues{}, i.From)
+	i.Plan, i.JustBefore = c.plan.shown(), c.justBefore(false)
+	if c.plan != nil && c.plan.replacedAt.After(i.From) && !c.isAfterOnset(c.plan.replacedSince) {
+		i.Plan = new(c.plan.replaced)
+	}
+	if r := cmp.Or(c.uncheckedKey(), c.staleTable(staleShare)); r != nil {
+		i.Cause, i.Text, i.Advice, i.Changed = r.cause, r.text+" "+i.Text, r.advice, true
+	}
+	return i
+}
+
+// isAtWork reports whether a wait event is part of a statement's own work.
+func isAtWork(wait string) bool {
+	kind, _, _ := strings.Cut(wait, ":")
+	return kind == "IO" || kind == "LWLock" || kind == "IPC" && wait != "IPC:SyncRep"
+}
+
+// withFailing adds to a surge of rollbacks the statements that no longer succeed as often. Weight is the rate of the rollbacks.
+func (j *judge) withFailing(i Incident, now time.Time) Incident {
+	const mostNamed = 3
+	failing := j.habits.fallen(i.Weight / 3)
+	slices.SortFunc(failing, func(x, y suspect) int {
+		distance := func(s suspect) float64 { return math.Abs(s.usualRate - s.rate - i.Weight) }
+		return cmp.Or(cmp.Compare(distance(x), distance(y)), cmp.Compare(x.Text, y.Text))
+	})
+	for _, s := range failing {
+		if changed := j.culprit(s, diagnose.Clues{}, now).justBefore(false); len(changed) > 0 {
+			failing, i.JustBefore = []suspect{s}, changed
+			i.Advice = "Review that change, and read the errors with `holdfast logs`."
+			break
+		}
+	}
+	for _, s := range failing[:min(len(failing), mostNamed)] {
+		i.Sessions = append(i.Sessions, s.session())
+	}
+	if len(failing) > 0 {
+		i.Text += fmt.Sprintf(" The first statement below succeeded %s times a second, against %s before.", figure(failing[0].rate), figure(failing[0].usualRate))
+	}
+	return i
+}
