@@ -50,6 +50,7 @@ type agent struct {
 	pages      *pageLink
 	undo       *undojob.Service
 	history    *historyLink
+	indexes    *indexLink
 	images     *images.Watcher // nil on a witness
 	host       *hostServices
 	members    *membersync.Syncer
@@ -181,6 +182,7 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	}
 	if a.inst != nil {
 		a.Work.Go(func() { a.history.record(ctx, a.inst, a.status.Local) })
+		a.Work.Go(func() { a.indexes.count(ctx) })
 	}
 	a.Work.Go(func() { a.imports.Run(ctx) })
 	a.Work.Go(func() { a.upgrade.Run(ctx) })

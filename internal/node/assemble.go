@@ -71,6 +71,7 @@ func (a *agent) assemble(mux *transport.Mux, identity *pki.LiveIdentity, progres
 			return err
 		}
 	}
+	a.indexes = newIndexLink(a.history, a.inst)
 	a.host, a.proxies = newHostServices(p, identity, a.inst), newProxyLink(a, identity)
 	a.rotator = rotator{a, identity, mux}
 	a.reload = &reloader{Process: p, host: a.host, inst: a.inst, archive: a.archive}
@@ -102,10 +103,11 @@ func (a *agent) assembleOperations(progress *recovery.Progress) {
 		Backups: backups, Pages: a.pages.check, Disks: a.host.disks, Hook: a.host.hook, Proxies: hub,
 		Certificates: a.host.certs.List, Collations: a.collations.Uses, Unlogged: a.collations.Unlogged, PendingEdits: a.reload.pendingEdits,
 		RecoveryAbandoned: progress.LastAbandoned, Flushing: func() bool { return a.upgrade.Flushing() },
-		Restored:     func() *api.RestoredCopy { return a.rollback.Restored() },
-		SwitchesOver: func() bool { return a.admin.WillSwitchOverForDamage() },
-		Undone:       a.undo.Last,
-		Packages:     a.patcher.Report,
+		Restored:       func() *api.RestoredCopy { return a.rollback.Restored() },
+		SwitchesOver:   func() bool { return a.admin.WillSwitchOverForDamage() },
+		InvalidIndexes: a.collations.InvalidIndexes,
+		Undone:         a.undo.Last,
+		Packages:       a.patcher.Report,
 	})
 	a.reload.notify = a.status.Notifications
 	a.members = membersync.New(p, a.obs, a.store, a.client, a.peers, a.inst, func() (change.Founder, bool) { return a.startup.Founder() })

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
 	"github.com/holdfast-db/holdfast/internal/node/commands"
@@ -31,6 +32,7 @@ func (a *agent) peerRoutes() http.Handler {
 	server.FromPeer(mux, backup.Path, server.Infallible(a.archive.serveBackup))
 	server.FromPeer(mux, pagecheck.Path, server.Infallible(a.pages.serve))
 	server.FromPeer(mux, history.Path, a.history.serve)
+	server.FromPeer(mux, indexes.Path, a.indexes.serve)
 	server.FromPeer(mux, pgimport.Path, server.Infallible(a.serveImport))
 	server.FromPeer(mux, api.PathUpgrade, func(ctx context.Context, _ cluster.Identity, q api.UpgradeRequest) (api.UpgradeReply, error) {
 		return a.upgrade.Serve(ctx, q), nil
@@ -88,6 +90,7 @@ func (a *agent) adminRoutes() http.Handler {
 	mux.HandleFunc("POST "+backup.Path, a.archive.serveBackupAdmin)
 	mux.HandleFunc("POST "+pagecheck.Path, server.FromAdmin(a.pages.serveAdmin))
 	mux.HandleFunc("POST "+history.Path, server.FromAdmin(a.history.serveAdmin))
+	mux.HandleFunc("POST "+indexes.Path, server.FromAdmin(a.indexes.serveAdmin))
 	mux.HandleFunc("POST "+api.PathCluster, server.FromAdmin(a.admin.ServeCluster))
 	mux.HandleFunc("POST "+api.PathSettings, server.FromAdmin(a.admin.ServeSettings))
 	mux.HandleFunc("POST "+api.PathMember, server.FromAdmin(a.admin.RunOnMember))

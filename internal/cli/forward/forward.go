@@ -71,7 +71,7 @@ func operates(cmd *cobra.Command) bool {
 }
 
 func (l *line) namesItsSubject(env command.Env) bool {
-	if l.path == "diagnose" && (l.hasArguments || l.has("-h", "--host", "-p", "--port", "-d", "--dbname") || command.NamesServer(env)) {
+	if (l.path == "diagnose" || l.path == "indexes") && (l.hasArguments || l.has("-h", "--host", "-p", "--port", "-d", "--dbname") || command.NamesServer(env)) {
 		return true
 	}
 	if l.path == "psql" && l.has("--help") {

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cluster"
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/admin"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/backup"
@@ -163,5 +164,16 @@ func (f *Agent) History(env command.Env) history.Asker {
 	return func(ctx context.Context, q history.Request) (p history.Period, err error) {
 		err = f.Call(ctx, env, http.MethodPost, history.Path, q, &p)
 		return p, err
+	}
+}
+
+// Indexes asks the agent for the findings about the cluster's indexes.
+func (f *Agent) Indexes(env command.Env) indexes.Asker {
+	return func(ctx context.Context) (r indexes.Report, err error) {
+		err = f.Call(ctx, env, http.MethodPost, indexes.Path, struct{}{}, &r)
+		if err == nil && r.Error != "" {
+			err = command.InfraError(errors.New(r.Error))
+		}
+		return r, err
 	}
 }

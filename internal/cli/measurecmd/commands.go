@@ -9,5 +9,5 @@ import (
 
 // Commands returns the group's top-level commands. `advise --write` runs the command that clusterInit builds.
 func Commands(env command.Env, clusterInit func(command.Env) *cobra.Command) []*cobra.Command {
-	return []*cobra.Command{newMeasureCmd(env), newDiagnoseCmd(env), newQueriesCmd(env), newAdviseCmd(env, clusterInit), newCheckCmd(env)}
+	return []*cobra.Command{newMeasureCmd(env), newDiagnoseCmd(env), newQueriesCmd(env), newIndexesCmd(env), newAdviseCmd(env, clusterInit), newCheckCmd(env)}
 }

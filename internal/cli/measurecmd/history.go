@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
 	"github.com/holdfast-db/holdfast/internal/measure/history/text"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 )
 
 // liveFlags of diagnose have no meaning for the past.
@@ -115,6 +116,10 @@ their values. The members keep 14 days.`,
 	cmd.Flags().IntVar(&limit, "limit", 10, "list this many `statements`")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+func clusterIndexes(env command.Env, config string) indexes.Asker {
+	return (&localnode.Agent{Config: config}).Indexes(env)
 }
 
 // rankedQueries is the JSON of `queries`.

@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/node/faults"
 	"github.com/holdfast-db/holdfast/internal/node/instance/databases"
+	"github.com/holdfast-db/holdfast/internal/text/termtext"
 	"github.com/holdfast-db/holdfast/internal/text/units"
 )
 
@@ -211,6 +212,9 @@ func statusNotes(s api.Status) []string {
 	if len(s.Unlogged) > 0 {
 		lines = append(lines, "a failover or a restore empties unlogged tables, such as "+strings.Join(s.Unlogged, ", ")+
 			": run ALTER TABLE ... SET LOGGED, or list them in the setting "+databases.DisposableSetting)
+	}
+	if len(s.InvalidIndexes) > 0 {
+		lines = append(lines, "no query can use these invalid indexes: "+termtext.Clean(strings.Join(s.InvalidIndexes, ", "))+". `holdfast indexes` prints the fix")
 	}
 	return lines
 }

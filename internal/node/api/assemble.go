@@ -62,6 +62,7 @@ func Assemble(name, asked string, members []Member, answers []*Local, errs []err
 		}
 		if l != nil && l.Node == r.Primary.Node {
 			s.Lowered, s.Unlogged, s.Backups = l.Lowered, l.Unlogged, l.Backups
+			s.InvalidIndexes = l.InvalidIndexes
 			if l.Replay != nil {
 				s.CommitDelay = l.Replay.CommitDelay
 			}

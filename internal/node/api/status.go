@@ -45,6 +45,8 @@ type Local struct {
 
 	Plans []Plan `json:"planned,omitempty"`
 
+	InvalidIndexes []string `json:"invalid_indexes,omitempty"` // see Status
+
 	Unproven Unproven `json:"commits_unproven,omitempty"` // why it is Open without a recent commit
 
 	WithoutStateFor time.Duration `json:"without_state_ns,omitempty"` // how long it has run without Known
@@ -163,9 +165,12 @@ type Status struct {
 	Waiting       []string      `json:"waiting"`                   // what is being waited for, in words
 	Lowered       []string      `json:"lowered,omitempty"`         // roles and databases whose synchronous_commit is lowered: their commits may be lost in a failover
 	Unlogged      []string      `json:"unlogged_tables,omitempty"` // the first ten that a failover empties, except the disposable ones
-	Members       []Member      `json:"members"`
-	Removed       []string      `json:"removed,omitempty"` // former members
-	Failovers     []Phases      `json:"failovers"`
+
+	InvalidIndexes []string `json:"invalid_indexes,omitempty"` // the first ten, as database.schema.index
+
+	Members   []Member `json:"members"`
+	Removed   []string `json:"removed,omitempty"` // former members
+	Failovers []Phases `json:"failovers"`
 
 	Recovering        bool   `json:"recovering,omitempty"`         // `cluster recover` is running on the asked node
 	RecoveryAbandoned string `json:"recovery_abandoned,omitempty"` // why its last recovery was rolled back

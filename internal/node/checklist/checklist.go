@@ -36,6 +36,7 @@ func Check(f Facts) *audit.Report {
 	c.replication()
 	c.zones()
 	c.losses()
+	c.indexes()
 	c.alerts()
 	c.disks()
 	c.settings()
@@ -131,6 +132,13 @@ func (c checker) losses() {
 	for _, slot := range c.LostSlots {
 		c.add(audit.Warning, "logical-slot", slot, "No standby has this slot.", "After a failover, its consumer must be resynchronized.",
 			"On PostgreSQL 17 and later, mark it for failover.")
+	}
+}
+
+func (c checker) indexes() {
+	for _, index := range c.Status.InvalidIndexes {
+		c.add(audit.Warning, "invalid-index", index, "The index is invalid.", "No query can use it, but writes may still update it.",
+			"Rebuild or drop it, with the statement that this command prints.", "holdfast indexes")
 	}
 }
 

@@ -35,8 +35,8 @@ const (
 	retryInterval = 2 * time.Second
 	// askTimeout bounds the wait for the primary's status.
 	askTimeout = 700 * time.Millisecond
-	// maxUnlogged keeps the status small.
-	maxUnlogged = 10
+	// maxNames keeps the status small.
+	maxNames = 10
 )
 
 // Watcher compares this member's collation versions with the catalog's and the primary's.
@@ -49,6 +49,7 @@ type Watcher struct {
 
 	own        atomic.Pointer[[]collation.Use]
 	unlogged   atomic.Pointer[[]string]
+	invalid    atomic.Pointer[[]string]
 	extensions atomic.Pointer[description.Extensions]
 
 	// Used only by Run.
@@ -81,6 +82,14 @@ func (w *Watcher) Uses() []collation.Use {
 func (w *Watcher) Unlogged() []string {
 	if tables := w.unlogged.Load(); tables != nil {
 		return *tables
+	}
+	return nil
+}
+
+// InvalidIndexes returns the first that the last scan found. A standby finds none.
+func (w *Watcher) InvalidIndexes() []string {
+	if names := w.invalid.Load(); names != nil {
+		return *names
 	}
 	return nil
 }
@@ -132,7 +141,8 @@ func (w *Watcher) scan(ctx context.Context, pid int) {
 		}
 	}
 	if err == nil {
-		w.unlogged.Store(new(found.Unlogged[:min(len(found.Unlogged), maxUnlogged)]))
+		w.unlogged.Store(new(found.Unlogged[:min(len(found.Unlogged), maxNames)]))
+		w.invalid.Store(new(found.InvalidIndexes[:min(len(found.InvalidIndexes), maxNames)]))
 	}
 	w.noteExtensions(found.Extensions, found.Locales)
 	w.lacking, w.preload, w.noLocale = found.Lacking, found.Preload, found.NoLocale

@@ -50,6 +50,7 @@ type Sources struct {
 
 	Certificates      func() []api.Certificate
 	Unlogged          func() []string
+	InvalidIndexes    func() []string
 	Collations        func() []collation.Use
 	PendingEdits      func() (reload bool, restart []string)
 	Packages          func() *patching.Report  // see api.MemberReport
@@ -104,7 +105,7 @@ func (r *Reporter) Local() api.Local {
 		}
 		l.Crash, l.SavedWAL = r.inst.LastCrash(), r.sources.Disks.SavedWAL()
 		l.Lowered, l.Copying, l.Settings = r.inst.Lowered(), r.inst.Copying(), r.inst.SettingsStatus()
-		l.Unlogged = r.sources.Unlogged()
+		l.Unlogged, l.InvalidIndexes = r.sources.Unlogged(), r.sources.InvalidIndexes()
 		l.Collations, l.CatchUp, l.Replay = r.sources.Collations(), r.inst.CatchingUp(), r.inst.Replay()
 		if v.Open {
 			l.Unproven = r.inst.Unproven()

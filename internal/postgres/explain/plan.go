@@ -26,6 +26,7 @@ type Node struct {
 	Filter, IndexCond []Condition
 	// Joins has the pairs of columns that a join compares for equality.
 	Joins    [][2]Column
+	JoinType string // such as "Inner" or "Left"
 	SortKeys []SortKey
 	Children []Node
 }
@@ -72,6 +73,7 @@ type printed struct {
 	HashCond   string    `json:"Hash Cond"`
 	MergeCond  string    `json:"Merge Cond"`
 	JoinFilter string    `json:"Join Filter"`
+	JoinType   string    `json:"Join Type"`
 	SortKeys   []string  `json:"Sort Key"`
 	Children   []printed `json:"Plans"`
 }
@@ -105,6 +107,7 @@ var (
 func (p printed) node() Node {
 	n := Node{Type: p.Type, Schema: p.Schema, Table: p.Table, Alias: p.Alias, Index: p.Index, Rows: p.Rows, TotalCost: p.TotalCost,
 		Filter: conditions(p.Filter, p.Alias), IndexCond: conditions(p.IndexCond+p.Recheck, p.Alias)}
+	n.JoinType = p.JoinType
 	for _, term := range slices.Concat(terms(p.HashCond), terms(p.MergeCond), terms(p.JoinFilter)) {
 		left, op, right := comparison(term)
 		x, y := columnOf(left), columnOf(right)

@@ -47,6 +47,7 @@ var parts = map[string]part{
 			ProvisionalRecoveryAcknowledgesNothing`)},
 		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown RollbackIsTold UndoIsTold")},
 		{"the history", append(in("e2e/notify", "LastNightIsExplained ChangesLeadToTheRollback"), in("postgres/changes", "AccidentsOnEveryMajor/13 AccidentsOnEveryMajor/19")...)},
+		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing IndexesOfOtherMajors/13 IndexesOfOtherMajors/19")...)},
 		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
 		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
 		{"drivers", in("postgres/dsn", "Retry")},

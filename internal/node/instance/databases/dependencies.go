@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/instance/pgname"
 	"github.com/holdfast-db/holdfast/internal/node/instance/session"
 	"github.com/holdfast-db/holdfast/internal/postgres/apps"
@@ -26,6 +27,8 @@ type Dependencies struct {
 	NoLocale   string           // names a database that refuses every login, because its locale is not installed
 	Unlogged   []string         // tables that a failover empties, except the disposable ones
 	Preload    string           // why the logins of a database or role fail
+
+	InvalidIndexes []string // as database.schema.index
 }
 
 const inspectedSQL = "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND datname <> 'template1' ORDER BY 1"
@@ -80,7 +83,11 @@ func (d *Dependencies) read(ctx context.Context, cfg *pgx.ConnConfig) error {
 	rows, _ := c.Query(ctx, apps.LocalesSQL) // CollectRows reports the error
 	locales, unread := pgx.CollectRows(rows, pgx.RowTo[string])
 	d.Locales = append(d.Locales, locales...)
-	return cmp.Or(err, failed, unlisted, unread)
+	invalid, unchecked := indexes.ListInvalid(ctx, c)
+	for _, name := range invalid {
+		d.InvalidIndexes = append(d.InvalidIndexes, cfg.Database+"."+name)
+	}
+	return cmp.Or(err, failed, unlisted, unread, unchecked)
 }
 
 // LoadExtensions runs extension.LoadAll in every database, until one has a problem.
