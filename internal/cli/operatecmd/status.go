@@ -26,7 +26,7 @@ func runStatusWeb(ctx context.Context, env command.Env, f *localnode.Agent, addr
 		return err
 	}
 	status := func(ctx context.Context) (api.Status, error) { return f.Status(ctx, env) }
-	page, err := statuspage.ServeOrDefault(ctx, address, statuspage.Source{Status: status, History: f.History(env)})
+	page, err := statuspage.ServeOrDefault(ctx, address, statuspage.Source{Status: status, History: f.History(env), Indexes: f.Indexes(env)})
 	if err != nil {
 		return fmt.Errorf("--listen %s: %w", address, err)
 	}
@@ -46,7 +46,8 @@ func writeStatusHTML(ctx context.Context, env command.Env, f *localnode.Agent, f
 	if err != nil {
 		return err
 	}
-	write := func(w io.Writer) error { return statuspage.Write(ctx, w, s, f.History(env), time.Now()) }
+	src := statuspage.Source{History: f.History(env), Indexes: f.Indexes(env)}
+	write := func(w io.Writer) error { return statuspage.Write(ctx, w, s, src, time.Now()) }
 	if file == "-" {
 		return write(env.Stdout)
 	}

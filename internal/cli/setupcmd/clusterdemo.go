@@ -102,7 +102,7 @@ func explainClusterDemo(ctx context.Context, env command.Env, c *localcluster.Cl
 	if err != nil {
 		return err
 	}
-	page, err := statuspage.ServeOrDefault(ctx, "", statuspage.Source{Status: c.Status, History: c.History})
+	page, err := statuspage.ServeOrDefault(ctx, "", statuspage.Source{Status: c.Status, History: c.History, Indexes: c.Indexes})
 	if err != nil {
 		return err
 	}

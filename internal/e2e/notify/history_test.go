@@ -92,15 +92,16 @@ func (f *fixture) hangBehindALock(n *clustertest.Node) {
 func (f *fixture) selectInBrowser(n *clustertest.Node, incident history.Span) {
 	p := f.openPage(n)
 	for _, width := range []int{375, 1100} {
-		p.browser.Open(p.url+"?last=15m", width, map[int]string{375: "light", 1100: "dark"}[width])
+		end := time.Now()
+		p.browser.Open(fmt.Sprintf("%s?from=%d&to=%d", p.url, end.Unix()-15*60, end.Unix()), width, map[int]string{375: "light", 1100: "dark"}[width])
 		p.drag(0.1, 0.3)
 		p.awaitHistory("No primary was recorded from")
 		p.browser.Eval(`history.back(), 0`, new(int))
 		p.awaitHistory("holds a lock")
-		p.drag(1-time.Since(incident.From.Add(-time.Minute)).Minutes()/15, 0.999)
+		p.drag(1-end.Sub(incident.From.Add(-time.Minute)).Minutes()/15, 0.999)
 		p.Eventually("the selected period", func() error {
 			var selected bool
-			p.browser.Eval(`!document.querySelector("#history [aria-current]")`, &selected)
+			p.browser.Eval(`period.to - period.from < 14 * 60`, &selected)
 			if !selected {
 				return errors.New("the page still shows the last 15 minutes")
 			}
@@ -111,8 +112,8 @@ func (f *fixture) selectInBrowser(n *clustertest.Node, incident history.Span) {
 			Width, Images, LockLayers, Marks int
 			Foreign                          []string
 		}
-		p.browser.Eval(`({Width: document.documentElement.scrollWidth, Images: document.images.length, LockLayers: document.querySelectorAll("#plot .w4").length,
-			Marks: document.querySelectorAll(".marks .f0, .marks .f3").length,
+		p.browser.Eval(`({Width: document.documentElement.scrollWidth, Images: document.images.length, LockLayers: plots.charts.plot.layers.filter(l => l.name == "locks" && l.values.some(v => v > 0)).length,
+			Marks: document.querySelectorAll(".incidents-lane a, .failovers-lane a").length,
 			Foreign: performance.getEntriesByType("resource").map(r => r.name).filter(name => name.split("?")[0] != location.href.split("?")[0])})`, &got)
 		if got.Width > width || got.Images > 0 || got.LockLayers != 1 || got.Marks < 2 || len(got.Foreign) > 0 {
 			f.t.Errorf("at %d pixels, the page has %+v", width, got)
@@ -126,7 +127,7 @@ func (f *fixture) selectInBrowser(n *clustertest.Node, incident history.Span) {
 // drag moves the mouse between two shares of the chart's width.
 func (p page) drag(from, to float64) {
 	var box struct{ Left, Top, Width float64 }
-	p.browser.Eval(`(plot => (plot.scrollIntoView({block: "center"}), plot.getBoundingClientRect().toJSON()))(document.getElementById("plot"))`, &box)
+	p.browser.Eval(`(plot => (plot.scrollIntoView({block: "center"}), plot.getBoundingClientRect().toJSON()))(document.querySelector("#plot .u-over"))`, &box)
 	for i, kind := range []string{"mousePressed", "mouseMoved", "mouseReleased"} {
 		x := box.Left + box.Width*[]float64{from, to, to}[i]
 		p.browser.Call("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": box.Top + 20, "button": "left", "clickCount": 1})

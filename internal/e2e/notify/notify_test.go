@@ -42,7 +42,7 @@ func TestFailoverIsToldAndShown(t *testing.T) {
 		t.Errorf("something was told twice: %q", events)
 	}
 	p.check(old.Name + " (")
-	if html := observer.MustRun("status", "--html", "-"); !strings.Contains(html, "member-down") || strings.Contains(html, "<script") {
+	if html := observer.MustRun("status", "--html", "-"); !strings.Contains(html, "member-down") || strings.Contains(html, " src=") {
 		t.Errorf("the snapshot is:\n%s", html)
 	}
 
@@ -58,6 +58,32 @@ func TestFailoverIsToldAndShown(t *testing.T) {
 	}
 	observer.StopAgent()
 	p.await("a stale page", "stale")
+	p.browser.Eval(`document.querySelector("#ranges a").click(), 0`, new(int))
+	p.awaitHistory("The history could not be read")
+	observer.Start()
+	p.await("the agent's return", "YesNoYes")
+	p.awaitHistory("failover from " + old.Name)
+}
+
+// TestBrokenArchiveIsShown makes the archive unwritable while the page is open.
+func TestBrokenArchiveIsShown(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	t.Parallel()
+	c := start(t)
+	p := c.openPage(c.Standbys()[0])
+	p.await("three times yes", "YesYesYes")
+	c.must(os.Rename(c.archive, c.archive+".gone"))
+	c.must(os.WriteFile(c.archive, nil, 0o600))
+	c.Primary().Exec("app", "CREATE TABLE unarchived ()", "SELECT pg_switch_wal()")
+	p.Eventually("the alarm on the page", func() error {
+		var got string
+		p.browser.Eval(`byID("alarms").innerText + " " + document.querySelectorAll(".new b")[2].textContent`, &got)
+		if !strings.Contains(got, "archive-") || strings.HasSuffix(got, "Yes") {
+			return fmt.Errorf("the page says %s", got)
+		}
+		return nil
+	})
+	p.check("Indexes on ")
 }
 
 // page is `holdfast status --web` in a browser.

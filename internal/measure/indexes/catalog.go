@@ -180,7 +180,11 @@ func (c *catalog) surplus() (redundant []Finding, droppable []Droppable) {
 	kept := map[*index]bool{}
 	for _, t := range c.list {
 		for _, i := range t.indexes {
-			if other := t.replacement(i); other != nil && !t.Extension {
+			other := t.replacement(i)
+			if other == nil || t.Extension {
+				continue
+			}
+			if isTwin := len(other.Keys) == len(i.Keys); isTwin || !i.anyPart(c.servesForeignKey) {
 				kept[other], kept[i] = true, true
 				redundant = append(redundant, c.finding(Redundant, t, i, redundancy(i, other)))
 			}

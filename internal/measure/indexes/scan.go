@@ -15,6 +15,8 @@ type Statement struct {
 	Role     string  `json:"role"`
 	Text     string  `json:"text"`
 	Calls    float64 `json:"calls"`
+	// FastestMs is the call that has waited least for a CPU or a lock.
+	FastestMs float64 `json:"fastest_ms"`
 	// The means of one call.
 	Ms        float64 `json:"ms"`
 	Rows      float64 `json:"rows"`
@@ -82,7 +84,10 @@ func (s scan) dominates() bool {
 	share := s.Pages / s.table.pages() // a LIMIT or pruning can end a scan early
 	leastShare := 0.25 / float64(len(s.table.leaves()))
 	explainedMs := share*s.table.rows()*msPerRow + s.ReadPages*msPerRead
-	return share >= leastShare && share <= 1+otherShare && s.Ms <= explainedMs && s.otherCost <= otherShare*s.cost*min(share, 1)
+	if slices.ContainsFunc(s.step.Filter, func(c explain.Condition) bool { return c.Function != "" }) {
+		explainedMs *= 3 // lower() costs more than the rest of a scan
+	}
+	return share >= leastShare && share <= 1+otherShare && s.FastestMs <= explainedMs && s.otherCost <= otherShare*s.cost*min(share, 1)
 }
 
 // few reports whether an index finds that many rows much faster than the scan.

@@ -115,7 +115,7 @@ CREATE INDEX includes_more ON t (a) INCLUDE (d); CREATE INDEX other_order ON t (
 CREATE INDEX plain ON t (b); CREATE INDEX other_class ON t (b text_pattern_ops); CREATE INDEX other_collation ON t (b COLLATE "POSIX");
 CREATE INDEX other_method ON t USING hash (b); CREATE INDEX lowered ON t (lower(b)); CREATE INDEX lowered_again ON t (lower(b)); CREATE INDEX raised ON t (upper(b));
 CREATE UNIQUE INDEX identity ON t (c); ALTER TABLE t REPLICA IDENTITY USING INDEX identity;
-CREATE INDEX foreign_key ON t (parent); CREATE INDEX clustered ON t (e); ALTER TABLE t CLUSTER ON clustered;
+CREATE INDEX foreign_key ON t (parent); CREATE INDEX wider_key ON t (parent, a); CREATE INDEX clustered ON t (e); ALTER TABLE t CLUSTER ON clustered;
 CREATE TABLE p (k int, v int, w int, x int) PARTITION BY LIST (k); CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2);
 CREATE INDEX partitioned ON p (v); CREATE INDEX on_only ON ONLY p (w); CREATE INDEX key_of_a_partition ON p (x); ALTER TABLE p2 ADD FOREIGN KEY (x) REFERENCES parents`
 

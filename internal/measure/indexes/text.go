@@ -34,7 +34,7 @@ func (r Report) Summary() string {
 // Where names a finding's database, its table and its size.
 func (f Finding) Where() string {
 	if f.Kind == Missing {
-		return "database " + f.Database + ", up to about " + units.Bytes(f.Bytes)
+		return "database " + f.Database + ", about " + units.Bytes(f.Bytes)
 	}
 	return "database " + f.Database + ", table " + f.Table + ", " + units.Bytes(f.Bytes)
 }

@@ -32,14 +32,29 @@ var (
 	//go:embed page.css
 	style string
 	//go:embed page.js
-	script string
+	pageScript string
+	//go:embed history.js
+	historyScript string
+
+	// The directory uplot has unchanged files of the npm package uplot. The script's first line names its version.
+	//go:embed uplot/uPlot.iife.min.js
+	chartScript string
+	//go:embed uplot/uPlot.min.css
+	chartStyle string
+	//go:embed uplot/LICENSE
+	chartLicence string
 )
+
+// script returns the page's only script. Every copy of the page carries uPlot's licence.
+func script() string {
+	return "\"use strict\";\n/* uPlot:\n" + chartLicence + "*/\n" + chartScript + "\n" + pageScript + historyScript
+}
 
 var page = template.Must(template.New("").Funcs(template.FuncMap{
 	"bytes": units.Bytes[int64], "when": when, "code": withCode, "sentence": sentence,
 	"seconds": func(ms *float64) string { return fmt.Sprintf("%.2f s", *ms/1000) },
 	"link":    spanLink, "who": show.Who, "meanwhile": text.Meanwhile, "event": text.Event, "cost": text.Cost, "details": text.Details,
-	"cause": text.Cause,
+	"cause": text.Cause, "incidentID": incidentID, "eventID": eventID, "id": elementID,
 	"where": func(i history.Incident) string { return text.Where(i, time.UTC) },
 	"span":  func(s history.Span) string { return text.Span(s, time.UTC) },
 }).Parse(historyText + pageText))
@@ -61,6 +76,7 @@ type view struct {
 	Disks   []disk
 	Chart   *timeline
 	History *historyView
+	Indexes *indexesView
 }
 
 // answer is one of the three questions at the top.
@@ -82,14 +98,14 @@ type disk struct {
 }
 
 // Write writes a page that does not update itself.
-func Write(ctx context.Context, w io.Writer, s api.Status, ask history.Asker, now time.Time) error {
+func Write(ctx context.Context, w io.Writer, s api.Status, src Source, now time.Time) error {
 	v := newView(s, now)
-	v.History = newHistoryView(ctx, ask, nil, now)
+	v.History, v.Indexes = newHistoryView(ctx, src.History, nil, now), newIndexesView(ctx, src.Indexes)
 	return page.Execute(w, v)
 }
 
 func newView(s api.Status, now time.Time) view {
-	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(style), Script: template.JS(script), Plans: faults.PlanNotes(s), Answers: answers(s), Chart: newTimeline(s, now)}
+	v := view{Status: s, Now: now, CSS: pagestyle.CSS() + template.CSS(chartStyle+style), Script: template.JS(script()), Plans: faults.PlanNotes(s), Answers: answers(s), Chart: newTimeline(s, now)}
 	v.Waiting = slices.Concat(s.Waiting, api.RollbackNotes(s, now), faults.CrashNotes(s, now), api.SavedWALNotes(s.Members))
 	v.Faults = slices.DeleteFunc(faults.Incidents(s), func(i notify.Incident) bool { return i.Worst() == alarm.Info })
 	for _, m := range s.Members {

@@ -1,4 +1,4 @@
-"use strict";
+const byID = id => document.getElementById(id), live = document.body.classList.contains("live");
 let received = Date.now(), why = document.querySelector("main").dataset.error || "";
 let shown = !why;
 
@@ -6,30 +6,61 @@ function judge() {
   const age = Math.round((Date.now() - received) / 1000);
   const stale = why !== "" || age > 8 || age < 0;
   document.body.classList.toggle("stale", stale);
-  document.getElementById("age").textContent = shown ? "Nothing has been received for " + age + " s." : "Nothing has been received.";
-  document.getElementById("why").textContent = why.charAt(0).toUpperCase() + why.slice(1);
+  byID("age").textContent = shown ? "Nothing has been received for " + age + " s." : "Nothing has been received.";
+  byID("why").textContent = why.charAt(0).toUpperCase() + why.slice(1);
   document.title = (stale ? "Stale: " : "") + document.querySelector("main").dataset.title;
 }
 
-// load fetches the page with only its "status" or its "history".
-async function load(part) {
+// load fetches the page with only its "status", its "history" or its "indexes".
+async function load(part, seconds) {
   const url = new URL(location.href);
   url.searchParams.set("part", part);
-  const response = await fetch(url, {signal: AbortSignal.timeout(part === "status" ? 6000 : 15000)});
+  const response = await fetch(url, {signal: AbortSignal.timeout(1000 * seconds)});
   return new DOMParser().parseFromString(await response.text(), "text/html");
+}
+
+// update makes a part of the page equal to its new version. It changes only what differs, so the
+// selection, the focus and opened details stay.
+function update(part, next) {
+  const focused = document.activeElement;
+  morph(part, next);
+  if (!focused.isConnected) { // its element has moved
+    byID(focused.id)?.focus({preventScroll: true});
+  }
+}
+
+function morph(node, next) {
+  if (node.isEqualNode(next) || node.matches?.(".chart")) {
+    return;
+  }
+  if (node.nodeType !== Node.ELEMENT_NODE) {
+    node.nodeValue = next.nodeValue;
+    return;
+  }
+  node.getAttributeNames().filter(name => name !== "open" && !next.hasAttribute(name)).forEach(name => node.removeAttribute(name));
+  next.getAttributeNames().forEach(name => node.setAttribute(name, next.getAttribute(name)));
+  const rest = [...node.childNodes];
+  for (const child of [...next.childNodes]) {
+    const at = (child.id ? rest : rest.slice(0, 1)).findIndex(old => old.nodeName === child.nodeName && old.id === child.id);
+    if (at < 0) {
+      node.insertBefore(child, rest[0] ?? null);
+    } else {
+      rest.splice(0, at).forEach(old => old.remove());
+      morph(rest.shift(), child);
+    }
+  }
+  rest.forEach(old => old.remove());
 }
 
 async function refresh() {
   try {
-    const next = (await load("status")).querySelector("main");
+    const page = await load("status", 6), next = page.querySelector("main");
     why = next ? next.dataset.error || "" : "The address has changed. Open the one that holdfast printed last.";
     if (!why) {
       received = Date.now();
       shown = true;
       Object.assign(document.querySelector("main").dataset, next.dataset);
-      for (const part of getSelection().isCollapsed ? ["#present", "#records"] : [".answers"]) {
-        document.querySelector(part).replaceWith(next.querySelector(part));
-      }
+      ["present", "records"].forEach(id => update(byID(id), page.getElementById(id)));
     }
   } catch {
     why = "The command that serves this page, or the tunnel to it, does not answer.";
@@ -38,65 +69,21 @@ async function refresh() {
   setTimeout(refresh, 2000);
 }
 
-judge();
-setInterval(judge, 1000);
-setTimeout(refresh, 2000);
-document.addEventListener("visibilitychange", judge);
-
-// The history has its own, slower refresh, which pauses while somebody works with it.
-const shortestPeriod = 60, tapZoom = 12;
-let latestRequest = 0, dragFrom = null;
-
-async function showHistory(wanted) {
-  const request = ++latestRequest, section = document.getElementById("history");
-  section.toggleAttribute("aria-busy", wanted);
-  const next = await load("history").then(page => page.getElementById("history"), () => null);
-  if (request === latestRequest && next && (wanted || dragFrom === null)) {
-    section.replaceWith(next);
+// The indexes are checked rarely, because that visits every database.
+async function refreshIndexes() {
+  const next = document.hidden ? null : await load("indexes", 65).then(page => page.getElementById("indexes"), () => null);
+  let seconds = 5;
+  if (next) {
+    seconds = next.hasAttribute("data-checked") ? 300 : 60;
+    update(byID("indexes"), next);
   }
+  setTimeout(refreshIndexes, 1000 * seconds);
 }
 
-function select(query) {
-  history.pushState(null, "", query);
-  showHistory(true);
+if (live) {
+  judge();
+  setInterval(judge, 1000);
+  setTimeout(refresh, 2000);
+  refreshIndexes();
+  document.addEventListener("visibilitychange", judge);
 }
-
-// share is where the pointer is on the chart, from 0 to 1.
-function share(event) {
-  const box = document.getElementById("plot").getBoundingClientRect();
-  return Math.min(Math.max((event.clientX - box.left) / box.width, 0), 1);
-}
-
-function drawBrush(a, b) {
-  Object.assign(document.getElementById("brush").style, {left: 100 * Math.min(a, b) + "%", width: 100 * Math.abs(a - b) + "%"});
-}
-
-document.addEventListener("click", event => {
-  const link = event.target.closest("#history a");
-  if (link && !event.ctrlKey && !event.metaKey) {
-    event.preventDefault();
-    select(link.search);
-  }
-});
-document.addEventListener("pointerdown", event => {
-  dragFrom = event.button === 0 && event.target.closest("#plot") ? share(event) : null;
-});
-document.addEventListener("pointermove", event => dragFrom === null || drawBrush(dragFrom, share(event)));
-document.addEventListener("pointercancel", () => {
-  if (dragFrom !== null) {
-    dragFrom = null;
-    drawBrush(0, 0);
-  }
-});
-document.addEventListener("pointerup", event => {
-  if (dragFrom === null) {
-    return;
-  }
-  const plot = document.getElementById("plot").dataset, length = plot.to - plot.from;
-  const middle = Number(plot.from) + length * (dragFrom + share(event)) / 2, dragged = Math.abs(dragFrom - share(event));
-  const half = Math.max(dragged < 0.01 ? length / tapZoom : length * dragged, shortestPeriod) / 2;
-  dragFrom = null;
-  select("?from=" + Math.floor(middle - half) + "&to=" + Math.ceil(middle + half));
-});
-addEventListener("popstate", () => showHistory(true));
-setInterval(() => document.hidden || !getSelection().isCollapsed || showHistory(false), 20000);

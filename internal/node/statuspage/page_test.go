@@ -10,13 +10,14 @@ import (
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/proxy/protocol"
 )
 
 func TestNamesStayText(t *testing.T) {
 	const name = "<script>`<img src=x>`</script>"
-	s := api.Status{Cluster: name, Known: true, Warnings: []string{name}, Waiting: []string{name}, Proxies: []protocol.Proxy{{Name: name}},
+	s := api.Status{Cluster: name, Known: true, Warnings: []string{name}, Waiting: []string{name}, InvalidIndexes: []string{name}, Proxies: []protocol.Proxy{{Name: name}},
 		Members: []api.Member{{Node: name, Zone: name, Answers: true, Alarms: alarm.Active{"disk": name}}}}
 	ask := func(_ context.Context, q history.Request) (history.Period, error) {
 		sessions := []diagnose.Session{{Application: name, Statement: name}}
@@ -25,9 +26,15 @@ func TestNamesStayText(t *testing.T) {
 			Events:     []history.Event{{Kind: history.Alarm, Name: name}},
 			Statements: []history.Statement{{Usage: diagnose.Usage{Text: name, Database: name}}}}, nil
 	}
+	find := func(context.Context) (indexes.Report, error) {
+		finding := indexes.Finding{Kind: indexes.Invalid, Database: name, Table: name, Index: name, Evidence: name, Statement: name, SQL: []string{name}}
+		return indexes.Report{Servers: []string{name}, Findings: []indexes.Finding{finding}, Unchecked: []string{name}}, nil
+	}
 	var b strings.Builder
-	if err := Write(t.Context(), &b, s, ask, time.Now()); err != nil || strings.Contains(b.String(), "<script") || strings.Contains(b.String(), "<img") {
-		t.Errorf("%v:\n%s", err, b.String())
+	err := Write(t.Context(), &b, s, Source{History: ask, Indexes: find}, time.Now())
+	rest := strings.Replace(b.String(), "<script>"+script()+"</script>", "", 1)
+	if err != nil || strings.Contains(rest, "<script") || strings.Contains(rest, "<img") {
+		t.Errorf("%v:\n%s", err, rest)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/measure/history"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 )
 
@@ -24,25 +25,32 @@ var ErrNotLoopback = errors.New("the page has no TLS, so it listens only on loop
 // statusTimeout is shorter than the time after which page.js calls the data stale.
 const statusTimeout = 4 * time.Second
 
-// Source is where a live page gets what it shows.
+// Source is where a page gets what it shows.
 type Source struct {
 	Status  func(context.Context) (api.Status, error)
 	History history.Asker
+	Indexes indexes.Asker
 }
 
-// view leaves out the part that page.js does not ask for.
+// view has only the part that page.js asks for. The whole page lacks the indexes, which take longer.
 func (src Source) view(ctx context.Context, query url.Values) (v view, err error) {
 	var s api.Status
-	if query.Get("part") != "history" {
+	part := query.Get("part")
+	if part == "" || part == "status" {
 		limited, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
 		s, err = src.Status(limited)
 	}
 	v = newView(s, time.Now())
 	v.Live = true
-	if query.Get("part") != "status" && err == nil {
+	if part != "" { // the browser has them
+		v.CSS, v.Script = "", ""
+	}
+	if part == "history" || part == "" && err == nil {
 		v.History = newHistoryView(ctx, src.History, query, time.Now())
-		v.History.Live = true
+	}
+	if part == "indexes" {
+		v.Indexes = newIndexesView(ctx, src.Indexes)
 	}
 	return v, err
 }
@@ -65,8 +73,8 @@ func Serve(ctx context.Context, address string, src Source) (string, error) {
 }
 
 func handler(path string, src Source) http.Handler {
-	sum := sha256.Sum256([]byte(script))
-	policy := fmt.Sprintf("default-src 'none'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; script-src 'sha256-%s'; frame-ancestors 'none'", base64.StdEncoding.EncodeToString(sum[:]))
+	sum := sha256.Sum256([]byte(script()))
+	policy := fmt.Sprintf("default-src 'none'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; script-src 'sha256-%s'; form-action 'none'; frame-ancestors 'none'", base64.StdEncoding.EncodeToString(sum[:]))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if subtle.ConstantTimeCompare([]byte(r.URL.Path), []byte(path)) != 1 {
 			http.Error(w, "Open the whole address that `holdfast status --web` printed. It changes with each start.", http.StatusNotFound)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/dsn"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -122,6 +123,16 @@ func (c *Cluster) History(ctx context.Context, q history.Request) (p history.Per
 		}
 	}
 	return p, err
+}
+
+// Indexes asks the first agent that answers.
+func (c *Cluster) Indexes(ctx context.Context) (r indexes.Report, err error) {
+	for _, n := range c.Nodes {
+		if err = n.Admin().Call(ctx, http.MethodPost, indexes.Path, struct{}{}, &r); err == nil {
+			break
+		}
+	}
+	return r, err
 }
 
 // Primary returns the node that accepts writes.

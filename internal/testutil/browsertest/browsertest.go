@@ -166,12 +166,12 @@ func (b *Browser) next(fits func(Reply) bool) Reply {
 	}
 }
 
-// Open loads a file with scripts off, or an http address with scripts on, in a new page.
+// Open loads a file with scripts off, or a URL with scripts on, in a new page.
 // The page is width pixels wide and prefers the scheme ("light" or "dark").
 func (b *Browser) Open(file string, width int, scheme string) {
 	b.T.Helper()
 	b.session, b.Events = "", nil
-	live := strings.HasPrefix(file, "http://")
+	live := strings.Contains(file, "://")
 	if !live {
 		file = "file://" + file
 	}

@@ -45,7 +45,8 @@ var parts = map[string]part{
 		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
 		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
 			ProvisionalRecoveryAcknowledgesNothing`)},
-		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown RollbackIsTold UndoIsTold")},
+		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown BrokenArchiveIsShown RollbackIsTold UndoIsTold")},
+		{"the status page in a browser", in("node/statuspage", "PageKeepsSelectionAndFocus PageOfAYoungCluster PageWithAHistoryOfDays SnapshotZooms")},
 		{"the history", append(in("e2e/notify", "LastNightIsExplained ChangesLeadToTheRollback"), in("postgres/changes", "AccidentsOnEveryMajor/13 AccidentsOnEveryMajor/19")...)},
 		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing IndexesOfOtherMajors/13 IndexesOfOtherMajors/19")...)},
 		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
