@@ -89,7 +89,7 @@ func (x *indexLink) ask(ctx context.Context, member cluster.NodeID, q indexes.Re
 		err = x.client.Post(ctx, member, indexes.Path, q, &s)
 	}
 	if errors.Is(err, errors.ErrUnsupported) {
-		err = errors.New("its release of holdfast keeps none")
+		err = errors.New("its holdfast is too old")
 	}
 	if err != nil {
 		return indexes.Survey{Server: string(member), Error: api.ShortError(err)}

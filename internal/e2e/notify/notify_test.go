@@ -83,7 +83,7 @@ func TestBrokenArchiveIsShown(t *testing.T) {
 		}
 		return nil
 	})
-	p.check("Indexes on ")
+	p.check("No index was found")
 }
 
 // page is `holdfast status --web` in a browser.

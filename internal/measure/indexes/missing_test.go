@@ -17,11 +17,11 @@ const shopSchema = `CREATE TABLE countries AS SELECT i AS id, 'country ' || i AS
 CREATE TABLE customers (id int PRIMARY KEY, name text); INSERT INTO customers SELECT i, 'name ' || i FROM generate_series(1, 20000) i;
 CREATE TABLE kinds (id int PRIMARY KEY); INSERT INTO kinds SELECT generate_series(0, 1000);
 CREATE TABLE orders (id int PRIMARY KEY, customer int REFERENCES customers, kind int REFERENCES kinds, email varchar(80), "Token" uuid, status text, tenant int, shop int,
- number int, code int, created timestamptz, shipped timestamptz, note text);
+ number int, code int, created timestamptz, shipped timestamptz, note text, batch int);
 INSERT INTO orders SELECT i, 1 + i % 10000, i % 3, 'User' || i || '@example.com', md5(i::text)::uuid, CASE WHEN i % 10000 = 0 THEN 'failed' WHEN i % 2 = 0 THEN 'paid' ELSE 'sent' END,
  CASE WHEN i % 2 = 0 THEN 0 ELSE i END, i % 200, i % 199, i, '2026-01-01'::timestamptz + i * 7919 % 150000 * interval '1 minute', CASE WHEN i % 9000 > 0 THEN now() END,
- repeat(md5(i::text), 8) FROM generate_series(1, 150000) i;
-CREATE INDEX ON orders (code, id);
+ repeat(md5(i::text), 8), i % 20 FROM generate_series(1, 150000) i;
+CREATE INDEX code ON orders (code, id); CREATE INDEX batch ON orders (batch);
 CREATE TABLE events (day int, session int, payload text) PARTITION BY RANGE (day);
 CREATE TABLE events1 PARTITION OF events FOR VALUES FROM (0) TO (10); CREATE TABLE events2 PARTITION OF events FOR VALUES FROM (10) TO (20); CREATE TABLE events3 PARTITION OF events DEFAULT;
 INSERT INTO events SELECT i % 20, i / 7, md5(i::text) FROM generate_series(1, 200000) i;
@@ -44,12 +44,16 @@ var missingCases = []struct{ name, sql, want string }{
 	{"an outer join to it", "SELECT count(o.id) FROM few f LEFT JOIN orders o ON o.customer = f.customer WHERE f.id = %d", "orders (customer)"},
 	{"ORDER BY with LIMIT", "SELECT %d, * FROM orders ORDER BY created DESC LIMIT 20", "orders (created)"},
 	{"the same with a filter", "SELECT %d, * FROM orders WHERE status = 'paid' ORDER BY created DESC, number LIMIT 20", "orders (status, created, number DESC)"},
+	{"a poor index", "SELECT * FROM orders WHERE batch = 3 AND email = 'User%d@example.com'", "orders (email)"},
+	{"the first by the primary key", "SELECT * FROM orders WHERE email = 'User140%03d@example.com' ORDER BY id LIMIT 1", "orders (email)"},
+	{"a subquery for each row", "SELECT (SELECT count(*) FROM orders WHERE customer = c.id) FROM customers c WHERE id IN (%d, 500, 600)", "orders (customer)"},
 	{"a partitioned table", "SELECT * FROM events WHERE session = %d", "events (session)"},
 	{"one partition", "SELECT * FROM events WHERE day = 3 AND session = %d", "events (session)"},
 
 	{"low selectivity", "SELECT %d, max(number) FROM orders WHERE status = 'paid'", ""},
 	{"many rows", "SELECT %d, id FROM orders WHERE kind = 1", ""},
 	{"one value in half the rows", "SELECT %d, sum(number) FROM orders WHERE tenant = 0", ""},
+	{"a poor index and a poor filter", "SELECT %d, max(number) FROM orders WHERE batch = 4 AND status = 'paid'", ""},
 	{"a wide range", "SELECT %d, sum(number) FROM orders WHERE created > '2026-01-02'", ""},
 	{"a small table", "SELECT count(*) FROM countries a, countries b WHERE a.name = 'country %d' AND b.name > a.name", ""},
 	{"LIKE", "SELECT * FROM orders WHERE email LIKE '%%r%d@example.com'", ""},
@@ -93,7 +97,7 @@ func testMissing(t *testing.T, f fixture) {
 			if before < 5*after || strings.Contains(finding.Statement, "example.com") {
 				t.Errorf("%s: %+v", name, finding)
 			}
-			f.run(`DO $$ DECLARE i regclass; BEGIN FOR i IN SELECT oid FROM pg_class WHERE relname ~ '^(orders|events)_.*idx$' AND relname <> 'orders_code_id_idx'
+			f.run(`DO $$ DECLARE i regclass; BEGIN FOR i IN SELECT oid FROM pg_class WHERE relname ~ '^(orders|events)_.*idx$'
 				LOOP EXECUTE 'DROP INDEX ' || i; END LOOP; END $$`)
 		}
 	}

@@ -120,7 +120,7 @@ const (
 	statementsSQL = `SELECT datname AS database, rolname AS role, query AS text, calls, mean_exec_time AS ms, min_exec_time AS fastest_ms, rows::float8 / calls AS rows,
  (shared_blks_hit + shared_blks_read)::float8 / calls AS pages, shared_blks_read::float8 / calls AS reads
 FROM %s(true) JOIN pg_database d ON d.oid = dbid JOIN pg_roles r ON r.oid = userid
-WHERE calls >= 5 AND total_exec_time >= 250 AND mean_exec_time >= 1 AND shared_blks_hit + shared_blks_read >= 100 * calls AND octet_length(query) <= 16384
+WHERE calls >= 5 AND total_exec_time >= 250 AND mean_exec_time >= 2 AND shared_blks_hit + shared_blks_read >= 100 * calls AND octet_length(query) <= 16384
 ORDER BY total_exec_time DESC LIMIT 300`
 )
 

@@ -111,12 +111,11 @@ func Combine(now time.Time, surveys ...Survey) Report {
 		droppable = append(droppable, s.Droppable...)
 	}
 	switch {
-	case len(r.Servers) == 0:
-		r.Error = "no server has answered: " + strings.Join(failures, ", ")
+	case len(surveys) == 1 && surveys[0].Unrecorded && surveys[0].Standby:
+		r.Unchecked = append(r.Unchecked, "Only the primary can tell invalid indexes, and the deletes that check a foreign key.")
 	case !slices.ContainsFunc(surveys, func(s Survey) bool { return s.Error == "" && !s.Standby }):
-		r.Unchecked = append(r.Unchecked, "No primary has answered, and a standby cannot tell everything.")
-	}
-	if len(failures) > 0 {
+		r.Error = strings.TrimSuffix("no primary has answered: "+strings.Join(failures, ", "), ": ")
+	case len(failures) > 0:
 		r.Unchecked = append(r.Unchecked, "No index is called unused without the counters of "+strings.Join(failures, " and of ")+".")
 	}
 	for _, d := range droppable {

@@ -26,7 +26,7 @@ type Statement struct {
 
 func (s Statement) seconds() float64 { return s.Calls * s.Ms / 1000 }
 
-// A scan is the sequential reading of one large table in a statement's plan.
+// A scan is the reading of one large table in a statement's plan: all of it, or through an index that leaves a filter.
 type scan struct {
 	Statement
 	table *table
@@ -35,23 +35,25 @@ type scan struct {
 	above []explain.Node
 	// cost is the planner's estimate for the table's scans, and otherCost that for all other scans.
 	cost, otherCost float64
+	// hidesWork means that the plan writes, or has a loop whose rounds cannot be known.
+	hidesWork bool
 }
 
-// heaviestScan returns the sequential scan that costs the most in a plan, if its table is large.
+// heaviestScan returns the scan that costs the most in a plan, if its table is large.
 func (c *catalog) heaviestScan(st Statement, root explain.Node) (heaviest scan, found bool) {
 	scans := map[*table]*scan{}
 	var all float64
 	var walk func(n explain.Node, above []explain.Node)
 	walk = func(n explain.Node, above []explain.Node) {
 		if readsRows := strings.HasSuffix(n.Type, " Scan") && (n.Table != "" || len(n.Children) == 0); readsRows && n.Type != "Bitmap Index Scan" {
-			all += n.TotalCost
+			all += ownCost(n)
 		}
-		if t := c.rootOf(n); t != nil && n.Type == "Seq Scan" {
+		if t := c.rootOf(n); t != nil && (n.Type == "Seq Scan" || filtersAfterIndex(n)) {
 			if scans[t] == nil {
 				scans[t] = &scan{Statement: st, table: t, step: n, above: slices.Clone(above)}
 			}
 			if s := scans[t]; t.Partitioned && slices.Equal(s.step.Filter, n.Filter) || s.cost == 0 {
-				s.cost += n.TotalCost
+				s.cost += ownCost(n)
 			}
 		}
 		for _, child := range n.Children {
@@ -65,7 +67,29 @@ func (c *catalog) heaviestScan(st Statement, root explain.Node) (heaviest scan, 
 		}
 	}
 	heaviest.otherCost = all - heaviest.cost
+	heaviest.hidesWork = slices.ContainsFunc(root.All(), func(n explain.Node) bool {
+		return slices.Contains([]string{"ModifyTable", "Nested Loop", "Recursive Union"}, n.Type)
+	})
 	return heaviest, heaviest.table != nil && heaviest.table.isLarge()
+}
+
+// ownCost leaves out a scan's subqueries, which run once or for each of its rows.
+func ownCost(n explain.Node) float64 {
+	cost := n.TotalCost
+	for _, sub := range n.Children {
+		switch forEachRow := n.Rows * sub.TotalCost; {
+		case strings.HasPrefix(sub.Type, "Bitmap"): // it is a part of the scan
+		case forEachRow <= cost:
+			cost -= forEachRow
+		default:
+			cost -= min(sub.TotalCost, cost)
+		}
+	}
+	return cost
+}
+
+func filtersAfterIndex(n explain.Node) bool {
+	return len(n.Filter) > 0 && (n.Type == "Index Scan" || n.Type == "Bitmap Heap Scan")
 }
 
 // rootOf returns the table that a step reads, or the partitioned table of which that is a part.
@@ -77,17 +101,31 @@ func (c *catalog) rootOf(n explain.Node) *table {
 	return t
 }
 
+// otherShare of a statement's work may be outside the scan.
+const otherShare = 0.1
+
+// share is how much of the table a call reads. A LIMIT or pruning lowers it, and a subquery's rounds raise it.
+func (s scan) share() float64 { return s.Pages / s.table.pages() }
+
+// isOnePass reports whether the calls' pages fit one sequential scan, and little else.
+func (s scan) isOnePass() bool { return s.step.Type == "Seq Scan" && s.share() <= 1+otherShare }
+
 // dominates reports whether the scan is nearly all of the statement's work. The plan is only generic,
 // so the pages and the time of the real calls must fit it.
 func (s scan) dominates() bool {
-	const otherShare, msPerRow, msPerRead = 0.1, 0.001, 0.1
-	share := s.Pages / s.table.pages() // a LIMIT or pruning can end a scan early
-	leastShare := 0.25 / float64(len(s.table.leaves()))
-	explainedMs := share*s.table.rows()*msPerRow + s.ReadPages*msPerRead
+	const msPerRow, msPerRead = 0.001, 0.1
+	explainedMs := s.share()*s.table.rows()*msPerRow + s.ReadPages*msPerRead
 	if slices.ContainsFunc(s.step.Filter, func(c explain.Condition) bool { return c.Function != "" }) {
 		explainedMs *= 3 // lower() costs more than the rest of a scan
 	}
-	return share >= leastShare && share <= 1+otherShare && s.FastestMs <= explainedMs && s.otherCost <= otherShare*s.cost*min(share, 1)
+	if s.FastestMs > explainedMs || s.hidesWork && !s.isOnePass() {
+		return false
+	}
+	if s.step.Type != "Seq Scan" { // its pages are unknown, so no other scan may have any
+		return s.otherCost < 1
+	}
+	leastShare := 0.25 / float64(len(s.table.leaves()))
+	return s.share() >= leastShare && s.otherCost <= otherShare*s.cost*min(s.share(), 1)
 }
 
 // few reports whether an index finds that many rows much faster than the scan.
@@ -100,7 +138,11 @@ func (c *catalog) forScan(s scan) (Finding, bool) {
 	if !s.dominates() || !s.few(s.Rows) || s.table.RowSecurity { // a policy can forbid the use of an index
 		return Finding{}, false
 	}
-	for _, choose := range []func() []indexKey{s.bySelectiveColumn, s.byJoinKey, s.byWholeFilter, s.byOrder} {
+	rules := []func() []indexKey{s.bySelectiveColumn}
+	if s.isOnePass() {
+		rules = append(rules, s.byJoinKey, s.byWholeFilter, s.byOrder)
+	}
+	for _, choose := range rules {
 		keys := choose()
 		if len(keys) == 0 || len(keys) > mostColumns {
 			continue
@@ -112,12 +154,20 @@ func (c *catalog) forScan(s scan) (Finding, bool) {
 		if s.table.hasIndex(expressions...) { // the planner has a reason not to use it
 			break
 		}
-		f := c.missing(s.table, keys, fmt.Sprintf("This statement reads about %s rows of the table for a result of %s. Its %s calls took %s each. The plan is a generic one, made without its values.",
-			roughly(s.table.rows()*min(s.Pages/s.table.pages(), 1)), rowCount(s.Rows), count(s.Calls), milliseconds(s.Ms)))
+		f := c.missing(s.table, keys, s.evidence())
 		f.Statement, f.CostS = masked(s.Text), s.seconds()
 		return f, true
 	}
 	return Finding{}, false
+}
+
+func (s scan) evidence() string {
+	read := "about " + roughly(s.share()*s.table.rows()) + " rows of the table"
+	if s.step.Type != "Seq Scan" {
+		read = "about " + roughly(s.Pages) + " pages through another index"
+	}
+	return fmt.Sprintf("This statement reads %s for a result of %s. Its %s calls took %s each. The plan is a generic one, made without its values.",
+		read, rowCount(s.Rows), count(s.Calls), milliseconds(s.Ms))
 }
 
 // key returns the part of an index that can answer a comparison of a column.

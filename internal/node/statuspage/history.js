@@ -15,6 +15,11 @@ function drawChart(element, chart) {
   const isMain = element.id === "plot", indexAt = new Map(plots.times.map((time, i) => [time, i])), times = [];
   for (let time = plots.from - plots.from % plots.step; time < plots.to + plots.step; time += plots.step) {
     times.push(time);
+    // A summary has only a point for each minute, which then fills the finer steps.
+    const before = indexAt.get(time - plots.step), isRecorded = !plots.gaps.some(([from, to]) => time < to && time + plots.step > from);
+    if (!indexAt.has(time) && isRecorded && before + 1 < plots.times.length && time - plots.times[before] < 60) {
+      indexAt.set(time, before);
+    }
   }
   // Each layer has the sum of those below it, and the highest is painted first.
   const stacked = chart.layers.map((_, top) => times.map(time => chart.layers.slice(0, top + 1).reduce((sum, l) => sum + (l.values[indexAt.get(time)] ?? 0), 0)));

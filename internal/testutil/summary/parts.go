@@ -48,7 +48,7 @@ var parts = map[string]part{
 		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown BrokenArchiveIsShown RollbackIsTold UndoIsTold")},
 		{"the status page in a browser", in("node/statuspage", "PageKeepsSelectionAndFocus PageOfAYoungCluster PageWithAHistoryOfDays SnapshotZooms")},
 		{"the history", append(in("e2e/notify", "LastNightIsExplained ChangesLeadToTheRollback"), in("postgres/changes", "AccidentsOnEveryMajor/13 AccidentsOnEveryMajor/19")...)},
-		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing IndexesOfOtherMajors/13 IndexesOfOtherMajors/19")...)},
+		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing IndexesOfOtherMajors/13 IndexesOfOtherMajors/18")...)},
 		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
 		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
 		{"drivers", in("postgres/dsn", "Retry")},
@@ -93,6 +93,7 @@ var parts = map[string]part{
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
 		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade BackupsOfTwoReleases RollbackAcrossAnUpgrade RollbackBesideAnOlderStandby ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
+		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
 
 	"sqlite": {parallel: 3, guards: []guard{
