@@ -97,7 +97,7 @@ func (f *fixture) selectInBrowser(n *clustertest.Node, incident history.Span) {
 		p.drag(0.1, 0.3)
 		p.awaitHistory("No primary was recorded from")
 		p.browser.Eval(`history.back(), 0`, new(int))
-		p.awaitHistory("holds a lock")
+		p.awaitHistory("held a lock")
 		p.drag(1-end.Sub(incident.From.Add(-time.Minute)).Minutes()/15, 0.999)
 		p.Eventually("the selected period", func() error {
 			var selected bool

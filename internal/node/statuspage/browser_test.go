@@ -47,6 +47,10 @@ func record(t *testing.T, length time.Duration) *history.Store {
 			p.Points[0].Load[diagnose.RowLocks] = 900
 			p.Incidents = []history.Incident{{Span: span, Member: "a", Cost: 1e6 - age.Minutes(), Acute: true, Cause: diagnose.CauseRowLocks,
 				Text: fmt.Sprintf("A lock of hour %.0f.", age.Hours()), Advice: "Run `SELECT 1`.", Sessions: []diagnose.Session{{PID: 7, Statement: "LOCK orders"}}}}
+			plan := history.Plan{Before: "Limit\n  Index Scan using orders_email_idx on orders", Steps: "Limit\n  Seq Scan on orders", Generic: true}
+			p.Incidents[0].Plan, p.Incidents[0].Effects = &plan, []history.Effect{{Cause: "cpu saturation", Text: "The CPUs were saturated."}}
+			p.Incidents[0].JustBefore = []history.Change{{At: at, Text: "the index orders_email_idx was dropped"}}
+			p.PlanChanges = []history.PlanChange{{Span: span, Statement: p.Statements[0].Text, Database: "shop", Plan: plan}}
 		}
 		if age%(2*time.Hour) == 10*time.Minute {
 			p.Events = []history.Event{{Span: span, Kind: history.Alarm, Member: "b", Name: fmt.Sprintf("hour-%.0f", age.Hours())}}
@@ -185,9 +189,12 @@ func TestPageOfAYoungCluster(t *testing.T) {
 	s.Open(s.url, phone, "light")
 	s.await(periodLength + " < 3800 && " + says("Nothing was recorded from"))
 	s.await(`[...document.querySelectorAll("#failovers td")].every(td => getComputedStyle(td).overflowWrap == "normal")`)
+	s.await(`/A lock of hour 0.*Plan before.*Plan after.*Just before.*Effect:.*Next step:.*Plans that changed: 1/s.test(byID("history").innerText)`)
 	s.fits("young", phone)
 	s.drag("#plot .u-over", 0.995, 0.995)
 	s.await(periodLength + ` < 400 && ` + periodLength + ` > 290 && periodOf(location.search).to <= Date.now() / 1000`)
+	s.do(`go("?from=" + (period.to - period.to % 60 - 610) + "&to=" + (period.to - 300))`)
+	s.await(says("Statements are counted by the minute"))
 }
 
 func TestPageWithAHistoryOfDays(t *testing.T) {

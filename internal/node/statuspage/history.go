@@ -30,6 +30,8 @@ type historyView struct {
 	Latest, Earlier []history.Event
 	Costliest       []history.Statement
 	TotalS          float64
+	WholeMinutes    string               // a note on Costliest
+	Replanned       []history.PlanChange // the newest first
 }
 
 type incidentView struct {
@@ -162,6 +164,8 @@ func (v *historyView) describe(p history.Period, now time.Time) {
 	earlier := max(len(events)-shownEvents, 0)
 	v.Earlier, v.Latest = events[:earlier], events[earlier:]
 	v.Costliest, v.TotalS = p.Statements[:min(shownStatements, len(p.Statements))], history.TotalSeconds(p.Statements)
+	v.WholeMinutes, v.Replanned = text.WholeMinutes(p.Span, time.UTC), slices.Clone(p.PlanChanges)
+	slices.Reverse(v.Replanned)
 }
 
 // indexesView is what the template shows of a report.

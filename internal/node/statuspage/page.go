@@ -55,6 +55,7 @@ var page = template.Must(template.New("").Funcs(template.FuncMap{
 	"seconds": func(ms *float64) string { return fmt.Sprintf("%.2f s", *ms/1000) },
 	"link":    spanLink, "who": show.Who, "meanwhile": text.Meanwhile, "event": text.Event, "cost": text.Cost, "details": text.Details,
 	"cause": text.Cause, "incidentID": incidentID, "eventID": eventID, "id": elementID,
+	"planKind": text.PlanKind, "justBefore": func(c []history.Change) string { return text.JustBefore(c, time.UTC) },
 	"where": func(i history.Incident) string { return text.Where(i, time.UTC) },
 	"span":  func(s history.Span) string { return text.Span(s, time.UTC) },
 }).Parse(historyText + pageText))

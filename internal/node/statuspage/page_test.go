@@ -21,8 +21,10 @@ func TestNamesStayText(t *testing.T) {
 		Members: []api.Member{{Node: name, Zone: name, Answers: true, Alarms: alarm.Active{"disk": name}}}}
 	ask := func(_ context.Context, q history.Request) (history.Period, error) {
 		sessions := []diagnose.Session{{Application: name, Statement: name}}
-		return history.Period{Span: q.Span, StepS: 600, Missing: []string{name},
-			Incidents:  []history.Incident{{Member: name, Finding: diagnose.Finding{Cause: name, Text: name, Advice: name, Sessions: sessions}}},
+		plan, changes := history.Plan{Steps: name, Before: name}, []history.Change{{Text: name}}
+		return history.Period{Span: q.Span, StepS: 600, PlanChanges: []history.PlanChange{{Statement: name, Database: name, Plan: plan, JustBefore: changes}}, Missing: []string{name},
+			Incidents: []history.Incident{{Member: name, Plan: &plan, JustBefore: changes, Effects: []history.Effect{{Text: name}},
+				Finding: diagnose.Finding{Cause: name, Text: name, Advice: name, Sessions: sessions}}},
 			Events:     []history.Event{{Kind: history.Alarm, Name: name}},
 			Statements: []history.Statement{{Usage: diagnose.Usage{Text: name, Database: name}}}}, nil
 	}
