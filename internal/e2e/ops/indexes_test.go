@@ -56,7 +56,7 @@ func TestIndexesOfACluster(t *testing.T) {
 		_, err := reader.Query("app", append([]string{"SELECT 'idle'::regclass::text FROM t WHERE a = 5"}, slices.Repeat([]string{"SELECT e FROM t WHERE e = 'hunter2'"}, 60)...)...)
 		return err
 	})
-	r := awaitFindings(c, next, "missing public.t (e)", "unused public.idle")
+	awaitFindings(c, next, "missing public.t (e)", "unused public.idle")
 	if text := next.MustRun("indexes"); strings.Contains(text, "hunter2") || strings.Contains(text, "DROP") || !strings.Contains(text, "CREATE INDEX CONCURRENTLY ON public.t (e);") {
 		t.Errorf("indexes prints:\n%s", text)
 	}
@@ -68,7 +68,7 @@ func TestIndexesOfACluster(t *testing.T) {
 	}
 	reader.Start()
 	c.AwaitHealthy()
-	if r = awaitFindings(c, old, "unused public.idle"); r.Findings[0].UnusedSince.Before(before) {
+	if r := awaitFindings(c, old, "unused public.idle"); r.Findings[0].UnusedSince.Before(before) {
 		t.Errorf("the period includes a crash: %+v", r.Findings[0])
 	}
 	old.MustRun("switchover", next.Name)

@@ -171,7 +171,9 @@ func testCatalog(t *testing.T, f fixture) {
 	}
 
 	f.Exec("SELECT pg_cancel_backend(pid) FROM pg_stat_progress_create_index")
-	<-building
+	if <-building == nil {
+		t.Fatal("the rebuild was not interrupted")
+	}
 	f.must(blocker.Close(t.Context()))
 	f.run("UPDATE t SET a = id")
 	survey := f.survey()

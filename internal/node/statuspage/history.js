@@ -1,6 +1,6 @@
 // The history: its charts, and the choice of a period. A live page asks for each period, and a
 // snapshot zooms into the one that it has.
-const shortestPeriod = 60, tapZoom = 12, axisWidth = 76, rightMargin = 18;
+const shortestPeriod = 60, tapZoom = 12, axisWidth = 76, rightMargin = 26;
 let plots = null, period = null, charts = [], drag = null, latestRequest = 0;
 
 const colour = name => getComputedStyle(document.body).getPropertyValue(name);
