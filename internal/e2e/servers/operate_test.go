@@ -162,6 +162,7 @@ func testCommands(t *testing.T, dir string, primary, standby *sshtest.Server) {
 	contains(t, standby.Shell(t, "holdfast psql -c SELECT 2>&1 || true"), "is not the primary")
 	contains(t, standby.Shell(t, "holdfast diagnose --for 1s"), "PostgreSQL")
 
+	on(0, "indexes")
 	on(0, "diagnose", "--for", "1s", "--html", local+"/report.html")
 	export := startSession(t, local, program, "psql", "--cluster", dir, "-c", `\copy (SELECT 42) TO 'out.csv'`)
 	export.ends(t, 0)
