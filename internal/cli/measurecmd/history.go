@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/cli/localnode"
 	"github.com/holdfast-db/holdfast/internal/measure/history"
 	"github.com/holdfast-db/holdfast/internal/measure/history/text"
+	"github.com/holdfast-db/holdfast/internal/measure/indexes"
 )
 
 // liveFlags of diagnose have no meaning for the past.
@@ -117,6 +118,10 @@ changed. Statements appear without their values. The members keep 14 days.`,
 	cmd.Flags().BoolVar(&plans, "plans", false, "show each statement's plan")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+func clusterIndexes(env command.Env, config string) indexes.Asker {
+	return (&localnode.Agent{Config: config}).Indexes(env)
 }
 
 // rankedQueries is the JSON of `queries`.
