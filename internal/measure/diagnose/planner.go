@@ -163,7 +163,7 @@ func readTexts(ctx context.Context, s *session, of []candidate) (live map[string
 	var id int64
 	rows, _ := s.conn.Query(ctx, liveTextsSQL, of[0].Database, of[0].Role)
 	_, _ = pgx.ForEachRow(rows, []any{&text}, func() error {
-		live[canonicalText(displayText(text))] = text
+		live[UsageText(text)] = text
 		return nil
 	})
 	var ids []int64

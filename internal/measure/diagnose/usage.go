@@ -43,6 +43,9 @@ var poolStatement = regexp.MustCompile(`^SELECT (?:\(SELECT )?pg_catalog\.(?:set
 // IsPoolStatement reports whether a text is that of the pool's own work, which is no application's.
 func IsPoolStatement(text string) bool { return poolStatement.MatchString(text) }
 
+// UsageText returns a statement without values and comments, as Usage has it.
+func UsageText(sql string) string { return canonicalText(displayText(sql)) }
+
 // Key is the Text of the Usage that a session's statement counts for.
 func (s Session) Key() string { return canonicalText(unframed(s.Statement)) }
 
@@ -217,7 +220,7 @@ func (t *totals) readNames(ctx context.Context, s *session, grown map[entryID]co
 		if err := rows.Scan(&id.database, &id.role, &id.query, &text, &database, &role); err != nil {
 			return err
 		}
-		text = canonicalText(displayText(text))
+		text = UsageText(text)
 		if t.entries[id] != nil && text != "" {
 			t.entries[id].names = unique.Make(entryNames{unique.Make(text), database, role})
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 )
 
@@ -155,7 +156,7 @@ func (c *catalog) forScan(s scan) (Finding, bool) {
 			break
 		}
 		f := c.missing(s.table, keys, s.evidence())
-		f.Statement, f.CostS = masked(s.Text), s.seconds()
+		f.Statement, f.CostS = diagnose.UsageText(s.Text), s.seconds()
 		return f, true
 	}
 	return Finding{}, false

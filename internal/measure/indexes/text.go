@@ -108,43 +108,6 @@ func printable(sql string) string {
 
 var quotedName = regexp.MustCompile(`"(?:[^"]|"")*"`)
 
-var (
-	// token matches a name, a parameter, a number, a comment, or the beginning of a string.
-	token       = regexp.MustCompile(`"(?:[^"]|"")*"|[\pL_][\pL\d_$]*|\$?\d[\w.]*|--[^\n]*|(?s:/\*.*?\*/)|/\*|['$]`)
-	longColumns = regexp.MustCompile(`^(SELECT [^,]*), .{120,}? FROM `)
-)
-
-// masked returns a statement without values and comments. pg_stat_statements leaves a string only in
-// rare cases, so the text simply ends before one, and before a nested comment.
-func masked(sql string) string {
-	const longest = 400
-	var b strings.Builder
-	end := 0
-	for _, at := range token.FindAllStringIndex(sql, -1) {
-		b.WriteString(sql[end:at[0]])
-		word := sql[at[0]:at[1]]
-		end = at[1]
-		isComment := strings.HasPrefix(word, "--") || strings.HasPrefix(word, "/*")
-		if word == "'" || word == "$" || word == "/*" || isComment && strings.Contains(word[2:], "/*") {
-			b.WriteString("…")
-			end = len(sql)
-			break
-		}
-		switch {
-		case isComment:
-			word = " "
-		case word[0] == '$' || word[0] >= '0' && word[0] <= '9':
-			word = "?"
-		}
-		b.WriteString(word)
-	}
-	text := longColumns.ReplaceAllString(strings.Join(strings.Fields(b.String()+sql[end:]), " "), "$1, ... FROM ")
-	if runes := []rune(text); len(runes) > longest {
-		return string(runes[:longest-1]) + "…"
-	}
-	return text
-}
-
 // count sets the thousands apart.
 func count(v float64) string {
 	digits := strconv.FormatFloat(v, 'f', 0, 64)

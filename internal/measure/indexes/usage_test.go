@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
 
 const day = 24 * time.Hour
@@ -120,12 +122,12 @@ func TestOneServersOwnCounters(t *testing.T) {
 func TestTextsShowNoValue(t *testing.T) {
 	for sql, want := range map[string]string{
 		"/* user:hunter2 */ SELECT \"it's\", t1.a\nFROM t1 WHERE b = $1 -- hunter2\nLIMIT 21": `SELECT "it's", t1.a FROM t1 WHERE b = ? LIMIT ?`,
-		"SELECT a FROM t WHERE b = 'hunter2'":                                                 "SELECT a FROM t WHERE b = …",
-		"SELECT $x$ hunter2 $x$":                                                              "SELECT …",
-		"SELECT a /* /* */ hunter2 */":                                                        "SELECT a …",
-		"SELECT a /* hunter2":                                                                 "SELECT a …",
+		"SELECT a FROM t WHERE b = 'hunter2'":                                                 "SELECT a FROM t WHERE b = ?",
+		"SELECT $x$ hunter2 $x$":                                                              "SELECT ?",
+		"SELECT a /* /* */ hunter2 */":                                                        "SELECT a",
+		"SELECT a /* hunter2":                                                                 "SELECT a",
 	} {
-		if got := masked(sql); got != want {
+		if got := diagnose.UsageText(sql); got != want {
 			t.Errorf("%s became %s", sql, got)
 		}
 	}
