@@ -17,6 +17,7 @@ type ObjectKind string
 // The kinds of objects.
 const (
 	Index      ObjectKind = "index"
+	Trigger    ObjectKind = "trigger"
 	Function   ObjectKind = "function"
 	Setting    ObjectKind = "setting"
 	Statistics ObjectKind = "statistics"
@@ -27,8 +28,8 @@ const (
 
 // A Change is a difference between two readings of a database's catalog.
 type Change struct {
-	Kind     ObjectKind // one of the constants, or trigger, policy, constraint, foreign key or view
-	Database string
+	Kind     ObjectKind // one of the constants, or policy, constraint, foreign key or view
+	Database string     // "" for a setting of the server
 	Name     string
 	Table    string    // with its schema; "" for a function or a setting
 	Gone     bool      // it was dropped, or is an index that has become invalid
@@ -74,17 +75,24 @@ UNION ALL SELECT 'policy', polname, name, p.xmin::text, '' FROM pg_catalog.pg_po
 UNION ALL SELECT 'foreign key', conname, name, '', '' FROM pg_catalog.pg_constraint JOIN t ON t.oid = confrelid WHERE contype = 'f'
 UNION ALL SELECT 'view', relname, name, r.xmin::text, '' FROM pg_catalog.pg_rewrite r JOIN t ON t.oid = ev_class WHERE relkind = 'v'
 UNION ALL SELECT 'function', proname, '', string_agg(xmin::text, ' ' ORDER BY oid), '' FROM pg_catalog.pg_proc WHERE oid >= 16384 AND probin IS NULL GROUP BY proname
-UNION ALL SELECT 'setting', name, '', setting, '' FROM pg_catalog.pg_file_settings WHERE applied AND name IN (TABLE plain)
 UNION ALL SELECT 'setting', concat(split_part(pair, '=', 1), ' of the role ' || rolname, CASE WHEN setdatabase <> 0 THEN CASE setrole WHEN 0 THEN ' of' ELSE ' in' END || ' this database' END), '',
   split_part(pair, '=', 2), '' FROM pg_catalog.pg_db_role_setting LEFT JOIN pg_catalog.pg_roles r ON r.oid = setrole, unnest(setconfig) pair
  WHERE setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()))
   AND split_part(pair, '=', 1) IN (TABLE plain) AND coalesce(rolname, '') !~ '^holdfast(_|$)'
 LIMIT %d`, mostObjects)
 
-// schemas remembers the objects of the databases that were visited last.
+// settingsSQL has the server's settings in the form of objectsSQL.
+const settingsSQL = `SELECT 'setting', name, '', setting, '' FROM pg_catalog.pg_file_settings
+ WHERE applied AND name IN (SELECT name FROM pg_catalog.pg_settings WHERE vartype <> 'string')`
+
+// schemas remembers the objects of the databases that were visited last, and the server's settings.
 type schemas struct {
-	pace
-	read map[string]schema
+	next    time.Time
+	fastest time.Duration // of the late readings, because a busy host makes one slow without making it costly
+	read    map[string]schema
+
+	settings schema
+	loaded   time.Time // when the server had last read its configuration
 }
 
 type schema struct {
@@ -94,18 +102,15 @@ type schema struct {
 
 // changes reads the objects of a session's database, and compares them with the last reading.
 func (known *schemas) changes(ctx context.Context, s *session, database string) []Change {
-	if !known.due() {
+	const share = 0.003 // of a CPU
+	began := time.Now()
+	if began.Before(known.next) {
 		return nil
 	}
-	defer known.done(time.Now(), 0.003)
-	rows, _ := s.conn.Query(ctx, objectsSQL, pgx.QueryExecModeExec) // ForEachRow returns the error
-	var o object
-	now := schema{time.Now(), map[objectID]object{}}
-	tag, err := pgx.ForEachRow(rows, []any{&o.Kind, &o.Name, &o.Table, &o.Version, &o.Columns}, func() error {
-		now.objects[o.objectID] = o
-		return nil
-	})
-	if err != nil || tag.RowsAffected() == mostObjects {
+	now, complete := readObjects(ctx, s, objectsSQL)
+	known.fastest = min(time.Since(began), cmp.Or(known.fastest*11/10, time.Hour))
+	known.next = began.Add(min(time.Duration(float64(known.fastest)/share), schemaAge/2))
+	if !complete {
 		return nil
 	}
 	maps.DeleteFunc(known.read, func(_ string, old schema) bool { return time.Since(old.at) > schemaAge })
@@ -118,6 +123,38 @@ func (known *schemas) changes(ctx context.Context, s *session, database string) 
 		return nil
 	}
 	return compareObjects(database, before.at, before.objects, now.objects)
+}
+
+// settingChanges reads the server's settings if it has loaded them again.
+func (known *schemas) settingChanges(ctx context.Context, s *session) []Change {
+	ctx, cancel := context.WithTimeout(ctx, s.deadline)
+	defer cancel()
+	var loaded time.Time
+	if err := s.conn.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&loaded); err != nil || loaded.Equal(known.loaded) {
+		known.settings.at = time.Now()
+		return nil
+	}
+	now, complete := readObjects(ctx, s, settingsSQL)
+	before := known.settings
+	if !complete {
+		return nil
+	}
+	known.settings, known.loaded = now, loaded
+	if before.objects == nil {
+		return nil
+	}
+	return compareObjects("", before.at, before.objects, now.objects)
+}
+
+func readObjects(ctx context.Context, s *session, sql string) (read schema, complete bool) {
+	rows, _ := s.conn.Query(ctx, sql, pgx.QueryExecModeExec) // ForEachRow returns the error
+	var o object
+	read = schema{time.Now(), map[objectID]object{}}
+	tag, err := pgx.ForEachRow(rows, []any{&o.Kind, &o.Name, &o.Table, &o.Version, &o.Columns}, func() error {
+		read.objects[o.objectID] = o
+		return nil
+	})
+	return read, err == nil && tag.RowsAffected() < mostObjects
 }
 
 func compareObjects(database string, since time.Time, before, now map[objectID]object) (changes []Change) {
@@ -155,7 +192,7 @@ func (o object) isAspect() bool {
 // describe says how an object came to be as it is, or returns "" if that is nothing.
 func (o object) describe(old object, existed bool) string {
 	switch {
-	case o.isAspect() && !existed:
+	case !existed && (o.isAspect() || o.Kind == Table):
 		return ""
 	case o.Kind == Columns || o.Kind == Privileges:
 		return fmt.Sprintf("the %s of %s changed", o.Kind, o.Table)

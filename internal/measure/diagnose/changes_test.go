@@ -3,6 +3,7 @@ package diagnose
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -16,13 +17,13 @@ func TestChanges(t *testing.T) {
 		"CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
 	conn, err := pgx.Connect(t.Context(), s.DSN())
 	check(t, err)
-	session := &session{conn: conn}
+	session := &session{conn: conn, deadline: time.Minute}
 	defer session.close()
 	var known schemas
 	read := func() string {
-		known.pace = pace{}
+		known.next, known.loaded = time.Time{}, time.Time{}
 		var texts []string
-		for _, c := range known.changes(t.Context(), session, "postgres") {
+		for _, c := range append(known.settingChanges(t.Context(), session), known.changes(t.Context(), session, "postgres")...) {
 			texts = append(texts, c.Text)
 		}
 		return strings.Join(texts, "; ")

@@ -127,6 +127,8 @@ func (a *assessor) statementAdvice(s Session) string {
 		return "It waits for its client to read or send data: check that program and its network."
 	case s.Wait == "IPC:SyncRep":
 		return "Its commit waits for a synchronous standby: check that the standbys run and can be reached."
+	case strings.HasPrefix(s.Wait, "Lock:"):
+		return "It waits for locks that pass from one session to the next: look for a hot row, or for deadlocks."
 	case command(s) == "DELETE":
 		return "Check that every foreign key to this table has an index: without one, each deleted row scans the referencing table."
 	case slices.Contains([]string{"CREATE", "ALTER", "REINDEX", "CLUSTER", "COPY"}, command(s)):

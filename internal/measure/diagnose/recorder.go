@@ -284,7 +284,7 @@ func (r *Recorder) finish(ctx context.Context, w *Window) error {
 	c.noteMissing(missing...)
 	logins := pgsession.Logins()
 	c.ev.OwnLogins, r.logins = int(logins-r.logins), logins
-	w.Changes = r.visitor.visit(ctx, c, r.Connect, &r.schemas)
+	w.Changes = append(r.schemas.settingChanges(ctx, c.s), r.visitor.visit(ctx, c, r.Connect, &r.schemas)...)
 	w.Scanned = r.visitor.scanned
 	w.Statements, err = r.totals.read(ctx, c.s, !c.ev.idle())
 	return err

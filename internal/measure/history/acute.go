@@ -3,6 +3,7 @@ package history
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -13,7 +14,11 @@ import (
 
 // withPlan adds what is known of a long statement, which has no totals until it ends.
 func (j *judge) withPlan(i Incident) Incident {
-	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 || i.Sessions[0].Wait != "" && !isAtWork(i.Sessions[0].Wait) {
+	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 {
+		return i
+	}
+	if wait := i.Sessions[0].Wait; wait != "" && !isAtWork(wait) {
+		i.Victim = strings.HasPrefix(wait, "Lock:") || wait == "IPC:SyncRep"
 		return i
 	}
 	s := Statement{Usage: diagnose.Usage{Text: i.Sessions[0].Key(), Database: i.Sessions[0].Database}}
@@ -54,6 +59,23 @@ func (j *judge) withFailing(i Incident, now time.Time) Incident {
 	}
 	if len(failing) > 0 {
 		i.Text += fmt.Sprintf(" The first statement below succeeded %s times a second, against %s before.", figure(failing[0].rate), figure(failing[0].usualRate))
+	}
+	return i
+}
+
+// withApplication adds to each statement that the totals have named the application that was seen sending it.
+func withApplication(i Incident, e diagnose.Evidence) Incident {
+	applications := map[string]string{}
+	for _, x := range slices.Concat(e.Activity...) {
+		applications[x.Statement] = x.Application
+	}
+	for _, statement := range slices.Sorted(maps.Keys(applications)) {
+		key := diagnose.Session{Statement: statement}.Key()
+		for n, s := range i.Sessions {
+			if s.PID == 0 && s.Application == "" && s.Statement == key {
+				i.Sessions[n].Application = applications[statement]
+			}
+		}
 	}
 	return i
 }

@@ -24,6 +24,7 @@ var (
 	// ofOwnWork are the verdicts that a statement's usual work can bring about.
 	ofOwnWork = []string{diagnose.CauseCPU, diagnose.CauseCPUWork, diagnose.CauseScans, diagnose.CauseReads, diagnose.CauseIOPS, diagnose.CauseWrites,
 		diagnose.CauseVacuum, diagnose.CauseVacuumBehind}
+	ofCommits = []string{diagnose.CauseReplication, diagnose.CauseFlush}
 	// ofLocks are the verdicts under which a statement's time is spent waiting for another's.
 	ofLocks = []string{diagnose.CauseRowLocks, diagnose.CauseNotify, diagnose.CauseOtherLocks}
 )
@@ -63,7 +64,9 @@ func (j *judge) blameStatement(s scene) *Incident {
 		if x.addedS() < s.allS/10 {
 			break
 		}
-		changedItself := x.worksMore() || c.planChanged() || c.schemaChange() != nil && x.addedS() >= s.allS/3 && !s.stalled
+		// Without more work, a change explains only time that went to the CPU.
+		computes := !s.stalled && !s.verdictIs(ofLocks, ofCommits) && x.addedS() >= s.allS/3
+		changedItself := x.worksMore() || computes && (c.planChanged() || c.schemaChange() != nil)
 		if changedItself && c.rootCause() != nil {
 			return new(c.incident(s.base))
 		}
@@ -88,7 +91,7 @@ func (j *judge) blameStatement(s scene) *Incident {
 	}
 	c := j.culprit(*s.heavy, s.clues, s.base.From)
 	explainedOtherwise := s.moreTraffic() || s.clues.OthersShare >= 0.5 || c.slower
-	if c.risen || s.verdictIs(ofOwnWork) && (!explainedOtherwise || c.rootCause() != nil && !s.moreTraffic() && !c.slower) {
+	if c.risen && !(c.slower && s.verdictIs(ofCommits)) || s.verdictIs(ofOwnWork) && (!explainedOtherwise || c.rootCause() != nil && !s.moreTraffic() && !c.slower) {
 		return new(c.incident(s.base))
 	}
 	return nil
@@ -110,14 +113,14 @@ func (s scene) blameLoad() *Incident {
 	switch {
 	case s.stalled:
 		return nil
-	case s.moreTraffic() && (short || s.verdictIs([]string{diagnose.CauseReplication, diagnose.CauseFlush})):
+	case s.moreTraffic() && (short || s.verdictIs(ofCommits)):
 		i.Finding = diagnose.Finding{Cause: CauseTraffic, Text: fmt.Sprintf("Clients sent %.0f statements a second, against %.0f before. No single statement explains it.", s.rate, s.usualRate),
 			Advice: "Find out where the traffic came from. If it is wanted, cap the application's pools or add CPUs."}
 	case (short || len(s.slower) > 0 && s.verdict == nil) && s.clues.OthersShare >= 0.5 && !s.clues.DiskShared:
 		i.Finding = diagnose.Finding{Cause: CauseOthers, Text: fmt.Sprintf("Other programs on the host took %.0f %% of the CPU time", 100*s.clues.OthersShare),
 			Advice: "Move that work to another host or time, or run it with nice."}
 		if len(s.clues.Others) > 0 {
-			i.Text += ", mostly " + strings.Join(s.clues.Others, " and ")
+			i.Text += ", mostly processes named " + strings.Join(s.clues.Others, " and ")
 		}
 		i.Text += "."
 	default:

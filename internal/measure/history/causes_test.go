@@ -123,7 +123,7 @@ func (m mishap) run(t *testing.T) {
 
 	stop := loop(m.statement, 10*time.Millisecond)
 	until(func(Period) bool {
-		exec(changer, fmt.Sprintf("CREATE TABLE unrelated%d ()", len(periods))) // once one is noticed, the schema is known
+		exec(changer, fmt.Sprintf("CREATE VIEW unrelated%d AS SELECT", len(periods))) // once one is noticed, the schema is known
 		return len(j.plans.statements) > 0 && j.habits.all.calls >= habitCalls*habitCalls && (m.change == "" || len(j.plans.changes) > 0)
 	})
 	stop()

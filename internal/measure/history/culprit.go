@@ -100,11 +100,12 @@ func (c culprit) incident(i Incident) Incident {
 
 // justBefore leaves out what is too old to be likely, and an ANALYZE unless that is asked for.
 func (c culprit) justBefore(withAnalyze bool) []Change {
-	earliest := c.onset.Add(-time.Minute)
-	if c.planChanged() {
-		earliest = c.onset.Add(-changeAge)
-	}
-	return told(slices.DeleteFunc(slices.Clone(c.changes), func(x change) bool { return x.at.Before(earliest) || x.Kind == diagnose.Statistics && !withAnalyze }))
+	return told(slices.DeleteFunc(slices.Clone(c.changes), func(x change) bool {
+		if x.Kind == diagnose.Statistics {
+			return !withAnalyze
+		}
+		return x.at.Before(c.onset.Add(-time.Minute)) && !x.Gone
+	}))
 }
 
 // figures says what a call costs, and how often it runs.
@@ -121,7 +122,7 @@ func (c culprit) figures() string {
 	text += fmt.Sprintf(". It ran %s times a second", figure(c.rate))
 	switch {
 	case c.risen && c.usualRate == 0:
-		return text + ", and had not run before."
+		return text + ", and was new."
 	case c.risen:
 		return text + fmt.Sprintf(", against %s before.", figure(c.usualRate))
 	}
@@ -253,6 +254,11 @@ func (c culprit) schemaChange() *reason {
 func (c culprit) staleStatistics() *reason {
 	if c.now.pages < manyPages || c.now.walRecords >= manyPages || c.missingIndex() != nil && !c.planChanged() {
 		return nil
+	}
+	// A nested loop that expects next to no rows explodes with a few thousand new ones.
+	isLoop := func(n explain.Node) bool { return n.Type == "Nested Loop" && n.Rows <= 1 }
+	if c.slower && c.plan != nil && grew(c.usual.pages, c.now.pages) && slices.ContainsFunc(c.plan.best().Root.All(), isLoop) {
+		return c.staleTable(0)
 	}
 	return c.staleTable(staleShare)
 }

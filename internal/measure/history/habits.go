@@ -10,7 +10,7 @@ import (
 
 const (
 	// A statement is slower if its calls take slowerFactor times as long, and that adds slowerShare of a session.
-	// grownFactor suffices if it also does that much more work.
+	// Half as long again suffices if it also does grownFactor times the work.
 	slowerFactor, grownFactor, slowerShare = 5, 3, 0.1
 	// A surge has surgeFactor times the usual calls of all statements, at least surgeRate a second, and most are of one.
 	surgeFactor, surgeRate = 10, 500
@@ -43,7 +43,8 @@ type habit struct {
 	latest Statement
 	rate   float64
 	// onset is the beginning of the windows in which the statement has been unusual, or zero.
-	onset time.Time
+	onset  time.Time
+	slower bool
 }
 
 // tempo is a rate of calls that fades.
@@ -155,7 +156,7 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	x := suspect{Statement: s, rate: s.Calls / seconds, usualRate: usual.tempo.rate(), now: workOf(s.Usage).times(1 / s.Calls)}
 	if usual.calls >= habitCalls {
 		x.usualMs, x.usual = usual.ms/usual.calls, usual.work.times(1/usual.calls)
-		enough := s.MeanMs() >= slowerFactor*x.usualMs || s.MeanMs() >= grownFactor*x.usualMs && x.now.outgrows(x.usual)
+		enough := s.MeanMs() >= slowerFactor*x.usualMs || s.MeanMs() >= 1.5*x.usualMs && x.now.outgrows(x.usual)
 		x.slower = enough && x.addedS() >= slowerShare*seconds
 	}
 	others, usualOthers := (all.Calls-s.Calls)/seconds, h.all.rate()-x.usualRate
@@ -166,10 +167,10 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	switch {
 	case !x.slower && !x.risen:
 		usual.onset = time.Time{}
-	case usual.onset.IsZero():
+	case usual.onset.IsZero() || x.slower && !usual.slower:
 		usual.onset = w.From
 	}
-	x.onset = usual.onset
+	x.onset, usual.slower = usual.onset, x.slower
 	weight := 1.0
 	if x.slower {
 		weight = unusualWeight * min(x.usualMs/s.MeanMs()*slowerFactor, 1)
@@ -178,7 +179,8 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	if !usual.seen.IsZero() {
 		seconds = max(seconds, w.To.Sub(usual.seen).Seconds())
 	}
-	if !x.risen || w.To.Sub(usual.onset) > habitTime {
+	// A new statement began somewhere in its first window, which so says nothing about its rate.
+	if isNew := hasHabits && usual.seen.IsZero(); !isNew && (!x.risen || w.To.Sub(usual.onset) > habitTime) {
 		usual.tempo = usual.tempo.with(s.Calls, seconds, 1)
 		if seconds < adjacent.Seconds() { // a rate that has done no harm twice is usual
 			usual.tempo.calls = max(usual.tempo.calls, min(x.rate, usual.rate)*usual.tempo.seconds)

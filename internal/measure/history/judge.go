@@ -92,7 +92,7 @@ func (j *judge) period(w diagnose.Window) Period {
 		p.Incidents = append(p.Incidents, j.withPlan(acuteIncident(base, f, busy)))
 	}
 	if i := j.blame(s); i != nil {
-		p.Incidents = append(p.Incidents, *i)
+		p.Incidents = append(p.Incidents, withApplication(*i, e))
 	}
 	if remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused), unusualFactor) && d.Rollbacks != nil {
 		base.Finding, base.Cost, base.Weight = *d.Rollbacks, rounded(busy+p.Length().Seconds()), valueOf(d.Rates.CommitsRefused)

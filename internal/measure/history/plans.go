@@ -57,6 +57,11 @@ type change struct {
 	at time.Time
 }
 
+// sparesPlans reports whether it is of a kind that seldom changes a plan.
+func (c change) sparesPlans() bool {
+	return c.Kind == diagnose.Function || c.Kind == diagnose.Trigger || c.Kind == diagnose.Privileges
+}
+
 // planned is what is known of one statement's plans.
 type planned struct {
 	diagnose.Planned
@@ -90,7 +95,7 @@ func (ps *plans) learn(w diagnose.Window) (changed []PlanChange) {
 		span := Span{p.read.Round(time.Second).UTC(), w.To.Round(time.Second).UTC()}
 		if before := p.learn(reading, w.To); before != "" {
 			changed = append(changed, PlanChange{Span: span, Statement: p.Text, Database: p.Database, Plan: Plan{p.stored, before, p.Stored.Generic},
-				JustBefore: told(ps.concerning(p.Text, p.Database, span.From))})
+				JustBefore: told(slices.DeleteFunc(ps.concerning(p.Text, p.Database, span.From), change.sparesPlans))})
 		}
 	}
 	return changed
@@ -149,9 +154,11 @@ func (ps *plans) concerning(text, database string, since time.Time) (found []cha
 	for _, c := range slices.Backward(ps.changes) {
 		_, table, _ := strings.Cut(c.Table, ".")
 		inPlan := slices.ContainsFunc(tables, func(t explain.Table) bool { return t.String() == c.Table })
-		concerns := c.Table == "" || inPlan || slices.Contains(names, strings.ToLower(table))
+		// A write can call any function through a trigger.
+		mayCall := c.Kind == diagnose.Function && (slices.Contains(names, strings.ToLower(c.Name)) || len(names) > 0 && names[0] != "select")
+		concerns := c.Kind == diagnose.Setting || mayCall || inPlan || table != "" && slices.Contains(names, strings.ToLower(table))
 		superseded := slices.ContainsFunc(found, func(later change) bool { return later.Kind == c.Kind && later.Name == c.Name && later.Table == c.Table })
-		if concerns && !superseded && c.Database == database && !c.at.Before(since) {
+		if concerns && !superseded && (c.Database == database || c.Database == "") && !c.at.Before(since) {
 			found = append(found, c)
 		}
 	}

@@ -26,7 +26,8 @@ func grew(before, now float64) bool { return now >= grownFactor*max(before, 1) }
 
 // outgrows leaves out the pages from outside shared_buffers, which others can displace.
 func (w work) outgrows(usual work) bool {
-	return grew(usual.rows, w.rows) || grew(usual.pages, w.pages) || grew(usual.tempPages, w.tempPages) || grew(usual.walRecords, w.walRecords)
+	const fewPages = 20 // a row's versions can take that many
+	return grew(usual.rows, w.rows) || w.pages >= fewPages && grew(usual.pages, w.pages) || grew(usual.tempPages, w.tempPages) || grew(usual.walRecords, w.walRecords)
 }
 
 const (

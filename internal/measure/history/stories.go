@@ -63,12 +63,18 @@ func (i Incident) depth() depth {
 	switch {
 	case i.Victim:
 		return vague
-	case i.Cause == diagnose.CauseRowLocks && i.Acute:
+	case i.Cause == diagnose.CauseRowLocks && i.Acute && !i.passesOn():
 		return rooted
 	case !listed || i.lurks():
 		return named
 	}
 	return d
+}
+
+// passesOn reports whether a lock queue's head is a young transaction, and so one of many.
+func (i Incident) passesOn() bool {
+	const youngS = 10
+	return len(i.Sessions) > 0 && i.Sessions[0].TransactionS > 0 && i.Sessions[0].TransactionS < youngS
 }
 
 // lurks reports whether nothing shows that it has slowed anybody.
@@ -93,6 +99,10 @@ func (i Incident) explains(e Incident) bool {
 	switch {
 	case i.Member != e.Member:
 		return i.explainsOnOtherMember(e)
+	case i.Cause == diagnose.CauseDeadlocks && e.Cause == diagnose.CauseRowLocks && e.passesOn():
+		return 3*i.Cost >= e.Cost
+	case i.Victim && e.depth() > vague:
+		return false
 	case i.sharesSession(e) || i.depth() >= loaded && i.Changed && i.sharesStatement(e) && e.Cause != diagnose.CauseDeadlocks:
 		return prevails
 	case i.Cause == diagnose.CauseLongStatement && i.sharesStatement(e):
@@ -212,7 +222,8 @@ func stories(incidents []Incident) []Incident {
 // isBlip reports whether it is one window of a symptom in which few sessions waited, as on any day.
 func (i Incident) isBlip() bool {
 	const fewSessions = 3
-	return i.depth() <= loaded && !i.Changed && i.Length() <= diagnose.WindowLength+time.Second && i.Cost < fewSessions*diagnose.WindowLength.Seconds()
+	isSymptom := i.depth() <= loaded || i.Cause == diagnose.CauseRowLocks && !i.Acute
+	return isSymptom && !i.Changed && i.Length() <= diagnose.WindowLength+time.Second && i.Cost < fewSessions*diagnose.WindowLength.Seconds()
 }
 
 // joinOnce gives each incident, from the last, to the first other one that joins it.

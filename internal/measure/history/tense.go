@@ -11,7 +11,7 @@ import (
 var pastTense = strings.NewReplacer(
 	" holds a lock that blocks ", " held a lock that blocked ", " has been ", " had been ", " have been ", " had been ", ") blocks ", ") blocked ",
 	" prevents ", " prevented ", " also keeps ", " also kept ", " holds vacuum ", " held vacuum ", " has to pass ", " had to pass ",
-	"Logins are ", "Logins were ", "lients hold ", "lients held ", ", and hold ", ", and then held ", " now.", ".", "Clients connect ", "Clients connected ",
+	"Logins are about to be refused", "Logins were refused, or about to be", "Logins are ", "Logins were ", "lients hold ", "lients held ", ", and hold ", ", and then held ", " now.", ".", "Clients connect ", "Clients connected ",
 	"Connections grow ", "Connections grew ", " will be refused", " would have been refused", "CPUs are ", "CPUs were ", "pressure is ", "pressure was ",
 	"programs use ", "programs used ", "programs load ", "programs loaded ", " takes ", " took ", "ommits wait ", "ommits waited ", "ransactions wait ", "ransactions waited ",
 	"Backends wait ", "Backends waited ", "server waits ", "server waited ", "Commits cannot ", "Commits could not ", "Commits queue ", "Commits queued ",
@@ -54,5 +54,14 @@ func (i Incident) laterAdvice() string {
 	case state == "idle":
 		return "Make that application release its advisory lock sooner, or let the others use pg_try_advisory_lock."
 	}
-	return "Run that statement in a form that locks less, such as in batches or CONCURRENTLY, or at a quieter time."
+	statement := strings.ToUpper(i.Statement())
+	switch {
+	case i.passesOn():
+		return "Keep the transactions that lock these rows short, and take their locks last."
+	case strings.Contains(statement, "CREATE ") && strings.Contains(statement, " INDEX "), strings.Contains(statement, "REINDEX "), strings.Contains(statement, "REFRESH "):
+		return "Run that statement with CONCURRENTLY."
+	case strings.Contains(statement, "UPDATE ") || strings.Contains(statement, "DELETE "):
+		return "Change those rows in small batches, and commit after each."
+	}
+	return "Keep that transaction short, or run it at a quieter time."
 }
