@@ -198,7 +198,7 @@ func longestGap(b *testing.B, address string, change func()) (ms float64, failed
 	var conns []*pgconn.PgConn
 	for range 5 {
 		conns = append(conns, mustConnect(b, address, ""))
-		mustQuery(b, conns[len(conns)-1], "BEGIN")
+		mustQuery(b, conns[len(conns)-1], holdBackend)
 	}
 	for _, conn := range conns {
 		mustQuery(b, conn, "COMMIT")

@@ -103,8 +103,10 @@ func compareWithDirect(t *testing.T, c *clustertest.Cluster, p *clustertest.Prox
 	m.reconnectAll()
 	for range steps {
 		switch i, draw := m.random.IntN(len(m.history)), m.random.IntN(100); {
-		case draw < 60:
+		case draw < 45:
 			m.run(i, m.fill(pick(m, movable)))
+		case draw < 60:
+			m.transact(i, m.fill(pick(m, movable)))
 		case draw < 75:
 			m.hold(i, pick(m, pinning))
 		case draw < 82:
@@ -181,6 +183,18 @@ func (m *comparison) observe() {
 			m.Fatalf("session %d has ended on both sides", i)
 		}
 	}
+}
+
+// transact runs a statement in a transaction, and lets the other sessions run between that and its lone BEGIN.
+func (m *comparison) transact(i int, sql string) {
+	m.run(i, pick(m, []string{"BEGIN", "begin;", "START TRANSACTION", "BEGIN ISOLATION LEVEL SERIALIZABLE"}))
+	for other := range m.history {
+		if other != i {
+			m.equal(other, observeSQL)
+		}
+	}
+	m.run(i, sql)
+	m.run(i, pick(m, []string{"COMMIT", "ROLLBACK"}))
 }
 
 // hold lets every session try to use the state of one, while it exists and afterwards.

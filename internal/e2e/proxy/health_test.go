@@ -33,7 +33,7 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 
 	holders := []*pgconn.PgConn{mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")}
 	for _, conn := range holders {
-		mustQuery(t, conn, "BEGIN")
+		mustQuery(t, conn, holdBackend)
 	}
 	if _, err := once(p.Listen, "", "SELECT 1"); sqlState(err) != "53300" || !strings.Contains(err.Error(), "pool_size") {
 		t.Errorf("with a full pool: %v", err)

@@ -79,7 +79,7 @@ func TestPoolBudget(t *testing.T) {
 			var burst []*pgconn.PgConn
 			for range 14 {
 				burst = append(burst, mustConnect(t, p.Listen, fmt.Sprint("dbname=burst", i)))
-				mustQuery(t, burst[len(burst)-1], "BEGIN")
+				mustQuery(t, burst[len(burst)-1], holdBackend)
 			}
 			for _, conn := range burst {
 				mustQuery(t, conn, "COMMIT")
@@ -239,7 +239,7 @@ func TestDrainsKeepTheirPromise(t *testing.T) {
 	t.Run("failover", func(t *testing.T) {
 		unseen := mustConnect(t, p.Listen, "")
 		old := c.Node(c.Await("readiness", func(s api.Status) bool { return s.FailoverReady }).Primary)
-		mustQuery(t, fresh, "BEGIN")
+		mustQuery(t, fresh, holdBackend)
 		mustQuery(t, tenant, "SELECT set_tenant()")
 		old.Exec("app", "CREATE FUNCTION later() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(2)'")
 		mustQuery(t, unseen, "SELECT later()")

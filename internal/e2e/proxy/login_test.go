@@ -109,7 +109,7 @@ func TestPooledLoginsEqualDirect(t *testing.T) {
 		}
 		holders := []*pgconn.PgConn{mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")}
 		for _, conn := range holders {
-			mustQuery(t, conn, "BEGIN")
+			mustQuery(t, conn, holdBackend)
 		}
 		third := mustConnect(t, p.Listen, "")
 		if _, err := third.Prepare(t.Context(), "s", "SELECT nonsense", nil); sqlState(err) != "42703" {

@@ -19,6 +19,7 @@ type messages = []pgproto3.FrontendMessage
 type write struct {
 	ready int
 	sent  messages
+	holds bool // it leaves a transaction open on the server
 }
 
 func parse(name, sql string) messages { return messages{&pgproto3.Parse{Name: name, Query: sql}} }
@@ -26,9 +27,9 @@ func simple(sql string) messages      { return messages{&pgproto3.Query{String: 
 func execute(name string) messages {
 	return messages{&pgproto3.Bind{PreparedStatement: name}, &pgproto3.Execute{}}
 }
-func batch(ready int, parts ...messages) write { return write{ready, slices.Concat(parts...)} }
+func batch(ready int, parts ...messages) write { return write{ready: ready, sent: slices.Concat(parts...)} }
 
-// converse returns the answers. Another client runs a query after each write.
+// converse returns the answers. Another client runs a query after each write that leaves it the backend.
 func converse(t *testing.T, address string, writes ...write) (answers string) {
 	own, other := mustShare(t, address, "")
 	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Timeout)
@@ -49,6 +50,8 @@ func converse(t *testing.T, address string, writes ...write) (answers string) {
 				t.Fatalf("%s: %v", answers, err)
 			case *pgproto3.ErrorResponse:
 				answers += m.Code + " "
+			case *pgproto3.CommandComplete:
+				answers += string(m.CommandTag) + " "
 			case *pgproto3.DataRow:
 				answers += fmt.Sprintf("%q ", m.Values)
 			case *pgproto3.ReadyForQuery:
@@ -57,7 +60,9 @@ func converse(t *testing.T, address string, writes ...write) (answers string) {
 				answers += strings.TrimPrefix(fmt.Sprintf("%T ", m), "*pgproto3.")
 			}
 		}
-		mustQuery(t, other, "SELECT 1")
+		if !w.holds {
+			mustQuery(t, other, "SELECT 1")
+		}
 	}
 	return answers
 }

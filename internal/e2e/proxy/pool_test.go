@@ -50,7 +50,7 @@ func mustShare(t *testing.T, address, options string) (own, other *pgconn.PgConn
 // occupy takes one of the pool's places until the result is called.
 func occupy(t *testing.T, address string) (free func()) {
 	conn := mustConnect(t, address, "")
-	mustQuery(t, conn, "BEGIN")
+	mustQuery(t, conn, holdBackend)
 	return func() { _ = conn.Close(context.Background()) }
 }
 
@@ -169,7 +169,7 @@ func protocolRound(ctx context.Context, conn *pgx.Conn, client, round int) error
 func testQueue(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy) {
 	holders, queued := []*pgconn.PgConn{mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")}, mustConnect(t, p.Listen, "")
 	for _, conn := range holders {
-		mustQuery(t, conn, "BEGIN")
+		mustQuery(t, conn, holdBackend)
 	}
 	ended := make(chan error)
 	go func() { _, err := query(queued, "CREATE TABLE cancelled ()"); ended <- err }()
@@ -192,8 +192,8 @@ func testDisconnect(t *testing.T, c *clustertest.Cluster, p *clustertest.Proxy, 
 	awaitValue(c, p.Listen, "user=leaked", "SELECT 1", "1")
 	bystander := mustConnect(t, p.Listen, "")
 	sessions := []*pgconn.PgConn{mustConnect(t, p.Listen, "user=leaked"), mustConnect(t, p.Listen, "user=leaked"), mustConnect(t, direct, "user=leaked")}
-	mustQuery(t, sessions[0], "BEGIN")
-	mustQuery(t, bystander, "BEGIN")
+	mustQuery(t, sessions[0], holdBackend)
+	mustQuery(t, bystander, holdBackend)
 	if out := c.Standbys()[0].MustRun("proxy", "disconnect", "leaked"); !strings.Contains(out, "ended 2 on pooled ports") {
 		t.Error(out)
 	}

@@ -63,7 +63,7 @@ func TestPoolKeepsSessionsApart(t *testing.T) {
 		n.Exec("postgres", "CREATE ROLE deployed LOGIN"+password)
 		awaitValue(c, p.Listen, "user=deployed", "SELECT 1", "1")
 		busy, idle, other := mustConnect(t, p.Listen, "user=deployed"), mustConnect(t, p.Listen, "user=deployed"), mustConnect(t, p.Listen, "user=deployed")
-		mustQuery(t, busy, "BEGIN")
+		mustQuery(t, busy, holdBackend)
 		backend := mustQuery(t, idle, "SELECT pg_backend_pid()")
 		n.Exec("postgres", "ALTER ROLE deployed"+password)
 		expect(t, idle, "SELECT pg_backend_pid()", backend)
@@ -150,7 +150,7 @@ func executeAfter(t *testing.T, address, change string) (outcome string) {
 	for round := range 2 * len(statements) {
 		i := round % len(statements)
 		mustQuery(t, mustConnect(t, address, ""), "SELECT 1") // these take the idle backends
-		mustQuery(t, other, "BEGIN")
+		mustQuery(t, other, holdBackend)
 		mustQuery(t, mustConnect(t, address, ""), "SELECT 1")
 		mustQuery(t, other, "COMMIT")
 		mustQuery(t, own, "BEGIN")

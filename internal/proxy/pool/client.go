@@ -51,8 +51,13 @@ type client struct {
 	// Only its own goroutine uses these.
 	requests    *bufio.Writer // to the active backend
 	last        *backend      // ran its last transaction
-	unconfirmed *exchange     // the reset ahead of its transaction
+	unconfirmed *exchange     // the reset and the BEGIN ahead of its transaction
 	synced      bool          // its last request was a Sync
+
+	// beginDeferred is set from the pool's answer to a BEGIN until the transaction has a backend. Only its own goroutine uses it.
+	beginDeferred bool
+	// mayDefer is set only between transactions, once the client's last answer is on its way. See tellReady.
+	mayDefer atomic.Bool
 
 	writing    sync.Mutex  // guards wire.out and mute once the client has logged in
 	mute       bool        // it has a fatal error or part of a message, so no error can follow
@@ -166,7 +171,7 @@ func (c *client) logIn(startup []byte) (err error) {
 	for name, value := range c.login.status {
 		welcome = append(welcome, encode(&pgproto3.ParameterStatus{Name: name, Value: value})...)
 	}
-	c.tell(slices.Concat(welcome, encode(&pgproto3.BackendKeyData{ProcessID: pid, SecretKey: key[4:]}), readyIdle))
+	c.tellReady(slices.Concat(welcome, encode(&pgproto3.BackendKeyData{ProcessID: pid, SecretKey: key[4:]}), readyIdle), nil)
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 // exchange collects the answers to the pool's own statements.
 type exchange struct {
 	last    byte // the kind of message that ends a result
+	resets  bool // a notification may be the previous client's
 	results []result
 	next    int
 	done    chan struct{}
@@ -22,9 +23,9 @@ type result struct {
 	err  error
 }
 
-// expect makes the backend's next messages go to an exchange with n results.
-func (b *backend) expect(last byte, n int) *exchange {
-	x := &exchange{last: last, results: make([]result, n), done: make(chan struct{})}
+// expect makes the backend's next messages go to x, until that has n results.
+func (b *backend) expect(x *exchange, n int) *exchange {
+	x.results, x.done = make([]result, n), make(chan struct{})
 	delete(b.prepared, "") // the pool's statements replace the unnamed one
 	b.exchange.Store(x)
 	return x
@@ -38,9 +39,9 @@ func (b *backend) collect(x *exchange) error {
 		return err
 	case kind == 'S':
 		b.noteStatus(body)
-	case kind == 'A' && (x == nil || x.last == 'Z'):
+	case kind == 'A' && (x == nil || !x.resets):
 		b.notify(frame(kind, body))
-	case kind == 'E' && (x == nil || x.last != 'Z' || isFatal(body)): // see prepareFor
+	case kind == 'E' && (x == nil || x.last != 'Z' || isFatal(body)): // see sendAhead
 		e := decodeError(body)
 		b.fatal.Store(e)
 		return e
@@ -81,7 +82,7 @@ func (b *backend) notify(message []byte) {
 // roundTrip sends a request that Postgres answers with n ReadyForQuery messages. After an error that
 // is not an *sqlError, the backend is dead.
 func (b *backend) roundTrip(request []byte, n int) []result {
-	x := b.expect('Z', n)
+	x := b.expect(&exchange{last: 'Z'}, n)
 	hung := time.AfterFunc(LoginTimeout, b.close)
 	defer hung.Stop()
 	if _, err := b.Write(request); err != nil {

@@ -214,6 +214,8 @@ func (p *Pool) put(b *backend) {
 			b.claimed, b.wasPinned = false, b.pinned
 			if !b.pinned {
 				b.group.starvedAt.Store(0)
+			} else if b.owner != nil {
+				b.owner.mayDefer.Store(false)
 			}
 			if b.owner != nil {
 				wait.Signal(b.owner.wake)
@@ -256,6 +258,7 @@ func (p *Pool) remove(b *backend) {
 		p.endSiblings(b)
 	} else if c != nil {
 		c.lost = loss{b.fatal.Load(), b.outages, b.scanned}
+		c.mayDefer.Store(false) // so that a BEGIN learns whether the session goes on
 	}
 	p.disown(b)
 	p.backends = slices.DeleteFunc(p.backends, func(other *backend) bool { return other == b })

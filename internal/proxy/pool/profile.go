@@ -22,7 +22,7 @@ type profile struct {
 
 	startup  settings // from the startup parameters
 	portable bool     // SET can stand in for all of them
-	initial  settings // the lasting settings, and statement_timeout
+	initial  settings // the lasting settings, statement_timeout and idleTimeouts
 	fixed    []string // the lasting settings that do not follow the configuration
 
 	role         string // the setting
@@ -35,7 +35,7 @@ var lasting = []string{"application_name", "client_encoding", "datestyle", "defa
 	"scram_iterations", "search_path", "standard_conforming_strings", "timezone"}
 
 var initialSQL = "SELECT " + hexOf("pg_catalog.lower(name)") + ", " + hexOf("setting") + `, source, context FROM pg_catalog.pg_show_all_settings()
-WHERE source = 'client' OR pg_catalog.lower(name) = ANY ('{statement_timeout,` + strings.Join(lasting, ",") + `}')`
+WHERE source = 'client' OR pg_catalog.lower(name) = ANY ('{statement_timeout,` + strings.Join(slices.Concat(idleTimeouts, lasting), ",") + `}')`
 
 // serverSQL also rehearses holdsSQL, so that a session that the pool could not inspect is refused with the reason.
 const serverSQL = `SELECT pg_catalog.current_setting('max_connections')::int - pg_catalog.current_setting('superuser_reserved_connections')::int

@@ -48,6 +48,8 @@ func (c *client) request() error {
 		return c.streamParse(body, size)
 	case kind == 'Q' && size > bufferSize:
 		return c.streamQuery(body, size)
+	case kind == 'Q' && c.deferBegin(body, size):
+		return nil
 	}
 	behind, err := c.record(kind, body, whole)
 	if err != nil {
@@ -66,7 +68,7 @@ func (c *client) record(kind byte, body, whole []byte) (behind []byte, err error
 	c.mu.Lock()
 	if c.active == nil {
 		c.mu.Unlock()
-		if err := c.begin(whole != nil && c.preparesOnly(body)); err != nil {
+		if err := c.begin(whole != nil && !c.beginDeferred && c.preparesOnly(body)); err != nil {
 			return nil, err
 		}
 		c.mu.Lock()
@@ -118,7 +120,7 @@ func (c *client) awaitProgress(send []byte) error {
 	}
 }
 
-// awaitReset holds what follows the first Sync until the reset has succeeded: see prepareFor.
+// awaitReset holds what follows the first Sync until the reset and a deferred BEGIN have succeeded: see sendAhead.
 func (c *client) awaitReset(kind byte) error {
 	if c.unconfirmed != nil && c.synced {
 		_ = c.requests.Flush()
@@ -207,6 +209,8 @@ func (c *client) begin(preparesOnly bool) error {
 		c.last = b
 		if moved {
 			err = b.prepareFor(c, false)
+		} else if c.beginDeferred {
+			c.sendAhead(b, nil)
 		}
 		if err == nil && c.enter(b, moved) {
 			return nil
@@ -233,8 +237,13 @@ func (c *client) enter(b *backend, moved bool) bool {
 	if b.scanned == nil {
 		b.scanned = now
 	}
-	c.active, c.idle, c.retell = b, false, c.retell || moved
+	c.active, c.idle, c.retell = b, false, c.retell || moved || c.beginDeferred
 	c.ledger.begin(b.prepared, now, b.pinned)
+	if c.beginDeferred {
+		c.ledger.forget("") // as any Query does
+	}
+	c.beginDeferred = false
+	c.mayDefer.Store(false)
 	c.queued.Store(0)
 	return true
 }
@@ -370,7 +379,7 @@ func (c *client) finish(b *backend, last []byte) {
 	}
 	changed := l.dirty || b.scanned != l.catalog
 	if !changed || !c.inspections.Allow() && len(l.names) < maxNames/2 && c.login.baseline(b.login) == nil {
-		c.tell(last)
+		c.tellReady(last, b)
 		p.put(b)
 		return
 	}
@@ -382,7 +391,7 @@ func (c *client) finish(b *backend, last []byte) {
 		} else {
 			c.retell = true
 		}
-		c.tell(last)
+		c.tellReady(last, b)
 		p.put(b)
 	})
 }
@@ -391,6 +400,11 @@ func (c *client) finish(b *backend, last []byte) {
 func (c *client) tell(messages []byte) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
+	c.write(messages)
+}
+
+// write needs c.writing.
+func (c *client) write(messages []byte) {
 	if !c.mute {
 		_, _ = c.out.Write(messages)
 		_ = c.out.Flush() // the client's goroutine notices a failure

@@ -167,27 +167,46 @@ func (b *backend) handOver(c *client) (statements []string, short bool) {
 	return statements, short || b.shortTimeout
 }
 
-// prepareFor gives the backend c's state, and that of a new session if c is nil.
-//
-// Unless it must wait, it only puts the statements ahead of the client's next message. They use the
-// extended protocol and no Sync, so Postgres skips that message if one fails. The backend is then closed.
+// prepareFor gives the backend c's state, and that of a new session if c is nil. Unless it must wait,
+// it only puts the statements ahead of the client's next message.
 func (b *backend) prepareFor(c *client, wait bool) error {
 	statements, short := b.handOver(c)
-	if len(statements) == 0 {
-		return nil
-	}
-	var request []byte
+	var reset []byte
 	for _, sql := range statements {
-		request = append(request, encode(&pgproto3.Parse{Query: sql}, &pgproto3.Bind{}, &pgproto3.Execute{})...)
+		reset = append(reset, encode(&pgproto3.Parse{Query: sql}, &pgproto3.Bind{}, &pgproto3.Execute{})...)
 	}
-	request = append(request, encode(&pgproto3.Close{ObjectType: 'S'})...)
-	if wait || short {
-		if err := b.roundTrip(append(request, encode(&pgproto3.Sync{})...), 1)[0].err; err != nil {
+	if reset != nil {
+		reset = append(reset, encode(&pgproto3.Close{ObjectType: 'S'})...)
+	}
+	if reset != nil && (wait || short) {
+		if err := b.roundTrip(append(reset, encode(&pgproto3.Sync{})...), 1)[0].err; err != nil {
 			return fmt.Errorf("reset the server connection: %w", err)
 		}
-		return nil
+		reset = nil
 	}
-	c.unconfirmed = b.expect('3', 1)
-	_, _ = c.requests.Write(request)
+	if c != nil {
+		c.sendAhead(b, reset)
+	}
 	return nil
+}
+
+// sendAhead puts a reset, which may be nil, and then a deferred BEGIN ahead of the client's next message.
+//
+// Both use the extended protocol and no Sync. If one fails, Postgres therefore skips all messages up to the
+// client's first Sync, and awaitReset holds back the rest. The backend is then closed, which ends the session.
+func (c *client) sendAhead(b *backend, reset []byte) {
+	closes := 0
+	if reset != nil {
+		closes++
+	}
+	var begin []byte
+	if c.beginDeferred {
+		begin, closes = beginRequest, closes+closesInBegin
+	}
+	if closes == 0 {
+		return
+	}
+	c.unconfirmed = b.expect(&exchange{last: '3', resets: reset != nil}, closes)
+	_, _ = c.requests.Write(reset)
+	_, _ = c.requests.Write(begin)
 }
