@@ -3,7 +3,7 @@ package history
 import "strconv"
 
 var _ = register(operation{name: "long-transaction", kind: fault, tells: []string{"long-transaction"}, run: func(a *act) func() {
-	closeAll := a.openSessions(1, "BEGIN")
+	closeAll := a.openSessions(1, "BEGIN; SELECT 1") // the pool answers a lone BEGIN itself
 	a.holdfast("config", "set", "holdfast.long_transaction=3s")
 	return func() {
 		closeAll()

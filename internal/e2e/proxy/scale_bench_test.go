@@ -47,6 +47,12 @@ func (s scaleBench) serverCPU(b *testing.B) (seconds float64) {
 	return seconds + own.CPUTime() + float64(own.CUTime+own.CSTime)/100
 }
 
+// countLogins returns the sessions that Postgres has counted, outside the agent's database.
+func (s scaleBench) countLogins() float64 {
+	n, _ := strconv.ParseFloat(s.node.Exec("postgres", "SELECT sum(sessions) FROM pg_stat_database WHERE datname <> 'postgres'"), 64)
+	return n
+}
+
 // compare reports the time of a job and the CPU time of Postgres and the proxy. HOLDFAST_OTHER_BIN adds another holdfast's pool.
 func (s scaleBench) compare(b *testing.B, name string, job func(b *testing.B, address string, pooled bool), prepare ...func()) {
 	for _, route := range [][2]string{{"direct", ""}, {"pooled", s.Binary}, {"other", os.Getenv("HOLDFAST_OTHER_BIN")}} {
@@ -71,10 +77,11 @@ func (s scaleBench) compare(b *testing.B, name string, job func(b *testing.B, ad
 				}()
 				address, cpu = p.Listen, func(b *testing.B) float64 { return s.serverCPU(b) + stat(b, p.Process.Pid).CPUTime() }
 			}
-			before, began := cpu(b), time.Now()
+			logins, before, began := s.countLogins(), cpu(b), time.Now()
 			job(b, address, pooled)
 			b.ReportMetric(time.Since(began).Seconds(), "s")
 			b.ReportMetric(cpu(b)-before, "cpu-s")
+			b.ReportMetric(s.countLogins()-logins, "server-logins")
 			b.ReportMetric(0, "ns/op")
 		})
 	}

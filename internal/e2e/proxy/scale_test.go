@@ -198,3 +198,30 @@ func TestFullPoolAdmitsTenantsTogether(t *testing.T) {
 	blocked.Wait()
 	visitAll(12, 12, "dbname=limited application_name=worker%d")
 }
+
+// TestFullPoolAdmitsSlowLoginsTogether has room for two probes, whose logins alone would take half a minute.
+func TestFullPoolAdmitsSlowLoginsTogether(t *testing.T) {
+	c, _ := startOne(t)
+	n := c.Nodes[0]
+	n.MustRun("config", "set", "max_connections=40")
+	n.MustRun("restart")
+	createRoles(c.Primary(), 140)
+	p := c.StartProxy(c.IssueProxy("web"), "--pool")
+	for round, pool := range []string{"a new pool", "a full pool"} {
+		began := time.Now()
+		failures := inParallel(70, 70, func(i int) error {
+			conn, err := connect(t.Context(), p.Listen, fmt.Sprintf("options='-c post_auth_delay=1' user=tenant%d", 70*round+i))
+			if err != nil {
+				return err
+			}
+			t.Cleanup(func() { _ = conn.Conn().Close() })
+			_, err = query(conn, "SELECT 1")
+			return err
+		})
+		took := time.Since(began)
+		t.Logf("%s admitted 70 roles in %s", pool, took.Round(100*time.Millisecond))
+		if len(failures) > 0 || took > 20*time.Second {
+			t.Errorf("%d failed: %v", len(failures), failures[:min(len(failures), 1)])
+		}
+	}
+}

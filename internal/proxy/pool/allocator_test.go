@@ -191,11 +191,12 @@ func BenchmarkDispatch(b *testing.B) {
 func TestWaitingProbesFollowTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Options{})
-		first, _ := p.acquireProbe(t.Context(), false)
+		never := func() bool { return false }
+		first, _ := p.acquireProbe(t.Context(), false, never)
 		shares := make(chan int64, 10)
 		for range cap(shares) {
 			go func() {
-				share, _ := p.acquireProbe(t.Context(), false)
+				share, _ := p.acquireProbe(t.Context(), false, never)
 				shares <- share
 			}()
 		}

@@ -83,7 +83,7 @@ func (p *Pool) forgetUnused() {
 func (c *client) admit() (*backend, error) {
 	p, g := c.pool, c.group
 	for began := time.Now(); ; {
-		given, ok := c.grantAtLogin()
+		given, ok := c.grantAtLogin(false)
 		var b *backend
 		var err error
 		switch {
@@ -113,8 +113,8 @@ func (c *client) admit() (*backend, error) {
 	}
 }
 
-// grantAtLogin also sets c.login, if Postgres has just admitted a client like c.
-func (c *client) grantAtLogin() (given grant, ok bool) {
+// grantAtLogin also sets c.login, if Postgres has just admitted a client like c. See choose for mayTake.
+func (c *client) grantAtLogin(mayTake bool) (given grant, ok bool) {
 	p, g := c.pool, c.group
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -123,7 +123,7 @@ func (c *client) grantAtLogin() (given grant, ok bool) {
 	if len(g.queue) > 0 || p.drain != 0 {
 		return grant{}, false
 	}
-	if given, ok, _ = p.choose(c, p.idleBackends(), now, now, false); ok {
+	if given, ok, _ = p.choose(c, p.idleBackends(), now, now, mayTake); ok {
 		p.apply(g, given, now)
 	}
 	return given, ok

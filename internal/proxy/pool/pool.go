@@ -67,8 +67,9 @@ type Pool struct {
 	mu sync.Mutex
 	allocator
 	redispatch *time.Timer
-	drain      uint64 // see SetDrain
-	announced  uint64 // the last drain that was complete
+	probed     time.Time // when the last probe ended; zero if it failed
+	drain      uint64    // see SetDrain
+	announced  uint64    // the last drain that was complete
 	clients    map[*client]struct{}
 	byKey      map[string]*client // those that have logged in
 	groups     map[groupKey]*group

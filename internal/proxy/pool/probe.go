@@ -38,33 +38,63 @@ func (g *group) probeTurn(options string) chan struct{} {
 	return g.probing[options]
 }
 
-// acquireProbe returns the share of p.probing that it has taken. Only the first in line computes its share,
-// because the budget can change while the others wait.
-func (p *Pool) acquireProbe(ctx context.Context, alone bool) (share int64, err error) {
+// acquireProbe returns the share of p.probing that it has taken, or 0 once needless reports true. Only the
+// first in line asks that and computes its share, because the budget can change while the others wait.
+func (p *Pool) acquireProbe(ctx context.Context, alone bool, needless func() bool) (share int64, err error) {
 	select {
 	case p.probeLine <- struct{}{}:
 		defer func() { <-p.probeLine }()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	share = allProbes
-	if !alone {
-		p.mu.Lock()
-		share /= int64(p.budget.probes(p.places, time.Now()))
-		p.mu.Unlock()
+	for ctx.Err() == nil {
+		if needless() {
+			return 0, nil
+		}
+		share = allProbes
+		if !alone {
+			p.mu.Lock()
+			share /= int64(p.budget.probes(p.places, time.Now()))
+			p.mu.Unlock()
+		}
+		brief, cancel := context.WithTimeout(ctx, retryLogin)
+		err = p.probing.Acquire(brief, share)
+		cancel()
+		if err == nil {
+			return share, nil
+		}
 	}
-	return share, p.probing.Acquire(ctx, share)
+	return 0, ctx.Err()
 }
 
-// tryProbe holds a share of Pool.probing for as long as the pool has a connection too many.
+// probesAreSlow reports whether the last probe to end has succeeded after since, and none has ended for a while.
+// The logins in line would then probably succeed too, and take the idle backends' places in the end.
+func (p *Pool) probesAreSlow(since time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.probed.After(since) && time.Since(p.probed) > evictAfter
+}
+
+// tryProbe holds a share of Pool.probing for as long as the pool has a connection too many. If a place
+// turns up first, it logs in there.
 func (c *client) tryProbe(alone bool) (*backend, error) {
 	p := c.pool
 	if c.isAdmitted() {
 		return nil, nil
 	}
-	share, err := p.acquireProbe(c.ctx, alone)
+	var given grant
+	joined, granted := time.Now(), false
+	share, err := p.acquireProbe(c.ctx, alone, func() bool {
+		if !alone {
+			given, granted = c.grantAtLogin(p.probesAreSlow(joined))
+		}
+		return granted
+	})
 	if err != nil {
 		return nil, context.Cause(c.ctx)
+	}
+	if granted {
+		return c.redeem(given)
 	}
 	defer p.probing.Release(share)
 	if c.isAdmitted() {
@@ -72,8 +102,10 @@ func (c *client) tryProbe(alone bool) (*backend, error) {
 	}
 	b, err := c.group.open(c.ctx, c.params, true)
 	if err != nil {
+		p.update(func() { p.probed = time.Time{} })
 		return nil, err
 	}
+	p.update(func() { p.probed = time.Now() })
 	if !c.takePlace() {
 		p.discard(b)
 		return nil, nil

@@ -23,11 +23,17 @@ type catalogWatch struct {
 	cache   *catalogCache
 
 	mu      sync.Mutex // held for a check
-	checked time.Time  // when the last one began
-	lockers []string   // the process IDs with an advisory lock
+	checked snapshot   // what current agrees with
 
 	failed   version // what the group could not read
 	failedAt time.Time
+}
+
+// snapshot is a result of checkSQL.
+type snapshot struct {
+	began     time.Time
+	functions string
+	lockers   []string // the process IDs with an advisory lock
 }
 
 // version changes with any function, and with any DDL through the pool.
@@ -37,8 +43,9 @@ type version struct {
 }
 
 // checkSQL returns a value that changes with any function, and the sessions that hold an advisory lock.
-const checkSQL = `SELECT (SELECT pg_catalog.sum(pg_catalog.hashtext(xmin::pg_catalog.text)) FROM pg_catalog.pg_proc WHERE oid >= 16384),
-	(SELECT pg_catalog.string_agg(pid::pg_catalog.text, ' ') FROM pg_catalog.pg_lock_status() WHERE locktype = 'advisory')`
+// It names its operators, so that one role's cannot change what the others are told.
+const checkSQL = `SELECT (SELECT pg_catalog.sum(pg_catalog.hashtext(xmin::pg_catalog.text)) FROM pg_catalog.pg_proc WHERE oid OPERATOR(pg_catalog.>=) 16384),
+	(SELECT pg_catalog.string_agg(pid::pg_catalog.text, ' ') FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory')`
 
 // load reads the catalog with a new backend, unless it is recent.
 func (w *catalogWatch) load(b *backend) {
@@ -54,23 +61,22 @@ func (w *catalogWatch) load(b *backend) {
 }
 
 // check returns the catalog as it was at some moment after since, and whether b then held an advisory
-// lock. It asks b, unless another backend has been asked meanwhile. So one query serves many changes of clients.
+// lock. It asks b, unless a backend of any role has been asked meanwhile. So one query serves many changes of clients.
 func (w *catalogWatch) check(b *backend, since time.Time) (_ *catalog, holdsLock bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.checked.After(since) {
-		began := time.Now()
-		r := b.query(checkSQL)[0]
-		if r.err != nil {
+	if !w.checked.began.After(since) {
+		found, err := w.cache.snapshotAfter(b, since)
+		if err != nil {
 			w.current.CompareAndSwap(nil, &catalog{anywhere: true})
 			return w.current.Load(), true
 		}
-		if !w.reload(b, r.rows[0][0]) {
+		if !w.reload(b, found.functions) {
 			return w.current.Load(), true
 		}
-		w.checked, w.lockers = began, strings.Fields(r.rows[0][1])
+		w.checked = *found
 	}
-	return w.current.Load(), slices.Contains(w.lockers, strconv.Itoa(int(b.key.ProcessID)))
+	return w.current.Load(), slices.Contains(w.checked.lockers, strconv.Itoa(int(b.key.ProcessID)))
 }
 
 // reload reports false if the backend has failed. A catalog that the role cannot read may contain anything.
@@ -106,6 +112,8 @@ type catalogCache struct {
 	loaded atomic.Int64            // when it was read; 0 after DDL that may have changed it
 	ddl    atomic.Int64            // counts the transactions with any DDL
 
+	checked atomic.Pointer[snapshot] // a recent one, or nil
+
 	// pool.mu guards these.
 	groups int
 	used   time.Time // by the last group that is gone
@@ -117,6 +125,21 @@ type catalogCache struct {
 }
 
 func (k *catalogCache) isStale() bool { return time.Since(time.Unix(0, k.loaded.Load())) > catalogLife }
+
+// snapshotAfter returns a snapshot that began after since, and takes it with b if there is none.
+func (k *catalogCache) snapshotAfter(b *backend, since time.Time) (*snapshot, error) {
+	if last := k.checked.Load(); last != nil && last.began.After(since) {
+		return last, nil
+	}
+	began := time.Now()
+	r := b.query(checkSQL)[0]
+	if r.err != nil {
+		return nil, fmt.Errorf("check the functions and advisory locks: %w", r.err)
+	}
+	found := &snapshot{began, r.rows[0][0], strings.Fields(r.rows[0][1])}
+	k.checked.Store(found)
+	return found, nil
+}
 
 // noteDDL records a transaction with DDL. mayDefine is what its text suggested, judged by that catalog.
 func (k *catalogCache) noteDDL(mayDefine bool, judgedBy *catalog) {
