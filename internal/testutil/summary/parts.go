@@ -40,7 +40,7 @@ var parts = map[string]part{
 		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
 		{"the pool", in("e2e/proxy", `PooledSessionsKeepTheirDefaults PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect PooledPipelines
 			PoolKeepsSessionsApart DrainsKeepTheirPromise PoolStreamsLongMessages PoolReadsTheCatalogRarely FullPoolAdmitsTenantsTogether
-			CancelledCommitIsNoSuccess MigrationOutlivesItsClient PooledBegin PooledBeginOutlastsThePrimary`)},
+			CancelledCommitIsNoSuccess MigrationOutlivesItsClient PooledBegin PooledBeginOutlastsThePrimary FullPoolAdmitsSlowLoginsTogether`)},
 		{"the proxy", in("e2e/proxy", "HealthBeforeAClientFails ReadPort Applications")},
 		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
 		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
