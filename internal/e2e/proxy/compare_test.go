@@ -193,8 +193,13 @@ func (m *comparison) transact(i int, sql string) {
 			m.equal(other, observeSQL)
 		}
 	}
+	end := pick(m, []string{"COMMIT", "ROLLBACK"})
+	if strings.HasPrefix(sql, "RESET") { // it returns to the session's own value only when the transaction ends
+		m.run(i, sql+"; "+end)
+		return
+	}
 	m.run(i, sql)
-	m.run(i, pick(m, []string{"COMMIT", "ROLLBACK"}))
+	m.run(i, end)
 }
 
 // hold lets every session try to use the state of one, while it exists and afterwards.

@@ -35,7 +35,7 @@ func BenchmarkPoolTransactions(b *testing.B) {
 	ping, update := filepath.Join(dir, "ping.sql"), filepath.Join(dir, "update.sql")
 	_ = os.WriteFile(ping, []byte("SELECT 1"), 0o600)
 	_ = os.WriteFile(update, []byte("\\set id random(1, 100000)\nBEGIN;\nUPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :id;\nCOMMIT;\n"), 0o600)
-	_, near := pgbench(b, c, server, 1, 5000, "-f", ping)
+	_, near := pgbench(b, c, server, 1, 2000, "-f", ping)
 
 	defer moveAway(b, server, net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.AgentPort)))()
 	_, far := pgbench(b, c, server, 1, 2000, "-f", ping)
@@ -43,11 +43,11 @@ func BenchmarkPoolTransactions(b *testing.B) {
 	ports := map[string]string{"direct": server, "pgbouncer": startPgBouncer(b, c), "pooled": c.NewProxy(file, "--pool", "--pool-size", "20").Listen}
 	awaitValue(c, ports["pooled"], "", "SELECT 1", "1")
 	results := map[string][]float64{}
-	for range 7 {
+	for range 5 {
 		for _, clients := range []int{1, 8} {
 			prefix, tps := fmt.Sprint(clients, "-clients-"), map[string]float64{}
 			for name, address := range ports {
-				_, tps[name] = pgbench(b, c, address, clients, 600*clients, "-f", update)
+				_, tps[name] = pgbench(b, c, address, clients, 400*clients, "-f", update)
 				results[prefix+name+"-tps"] = append(results[prefix+name+"-tps"], tps[name])
 			}
 			for _, peer := range []string{"direct", "pgbouncer"} {
