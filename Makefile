@@ -139,7 +139,7 @@ lint-linux: .tools/golangci-lint-$(LINT_VERSION)
 fuzz: ## fuzz every parser for FUZZTIME (default 30s)
 	@scripts/fuzz $${FUZZTIME:-30s}
 
-bench: deps-long build ## the figures of docs/benchmarks.md, on an idle machine; others: BENCH=PATTERN BENCHTIME=3x
+bench: deps-long build ## the figures of docs/benchmarks.md, on an idle machine; others: BENCH=PATTERN BENCHTIME=3x AGAINST=release
 	@HOLDFAST_BIN=$(CURDIR)/$(BIN) scripts/bench '$(BENCH)' $(BENCHTIME)
 
 sim: ## the decision core: 10,000 simulated schedules and every mutation
