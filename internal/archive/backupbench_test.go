@@ -41,7 +41,7 @@ var shapes = []shape{
 // BenchmarkBackups compares `holdfast backup create` on a cluster of one node, and `holdfast restore`,
 // with pgBackRest's zstd and block increments. Both have two workers, and a cold cache for each step.
 // The bucket is versitygw behind TLS, with 30 ms for each request. The restore includes the increments
-// and recovery. Sizes leave out the WAL.
+// and recovery, for which pgBackRest fetches the WAL ahead with archive-async. Sizes leave out the WAL.
 //
 // HOLDFAST_BENCH_ONE_IN=10 changes a tenth of the pages, and not a hundredth. HOLDFAST_BENCH_DATA
 // names a directory that keeps the databases for the next run.
@@ -196,7 +196,7 @@ func (m *match) play(sh shape) {
 	})
 	m.measureRestore("pgbackrest-restore", func(dir string) *server {
 		m.shell(fmt.Sprintf("cd %s && sed -i '/^max_/!d' holdfast.conf && echo 'local all all trust' >pg_hba.conf", dir))
-		return m.recoverWith(dir, m.pgBackRest+" --pg1-path="+dir+" archive-get ")
+		return m.recoverWith(dir, m.pgBackRest+" --archive-async --pg1-path="+dir+" archive-get ")
 	}, func(dir string) *exec.Cmd {
 		return m.shellCommand(m.pgBackRest + " --archive-mode=off --pg1-path=" + dir + " restore")
 	})

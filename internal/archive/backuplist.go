@@ -156,6 +156,8 @@ func (b *Backup) load(ctx context.Context, a *Archive) error {
 	if !has(base+infoName) && (!has(extras+doneName) || len(b.Files) == 0 && !b.Incremental()) { // or deleted by barman
 		return errUnfinished
 	}
+	descriptions := []string{base + infoName, base + pinName, extras + filesName, extras + chainName, extras + verificationName, extras + suspectName, extras + skippedName}
+	a = a.readAhead(ctx, slices.DeleteFunc(descriptions, func(key string) bool { return !has(key) }))
 	err := b.loadAnnotations(ctx, a, has)
 	if err == nil && b.Incremental() {
 		err = b.loadLinks(ctx, a)

@@ -3,6 +3,8 @@ package archive
 import (
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 )
@@ -61,4 +63,21 @@ func archiveToPrune(t *testing.T) (*Archive, PrunePlan) {
 	plan, err := c.PlanPrune(Retention{Backups: 1}, hour(0))
 	must(t, err)
 	return a, plan
+}
+
+// Each of these is a round trip: the identity, two listings of the backups, their descriptions, five listings
+// of the WAL, and those of the settings and the lost commits.
+func TestCatalogTakesTenRoundTrips(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := agedArchive(t, hour(0), 3, 4)
+		slow := &buckettest.Faulty{Bucket: a.Bucket}
+		slow.SetHook(func(buckettest.Op, string) error { time.Sleep(time.Second); return nil })
+		a.Bucket = slow
+		began := time.Now()
+		_, err := a.Load(t.Context(), 0)
+		must(t, err)
+		if took := time.Since(began); took > 10*time.Second {
+			t.Errorf("%.0f round trips", took.Seconds())
+		}
+	})
 }

@@ -7,6 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"sync"
+
+	"github.com/holdfast-db/holdfast/internal/infra/bucket"
 )
 
 // readDocument returns the decoded contents of a small object.
@@ -18,6 +22,45 @@ func (a *Archive) readDocument(ctx context.Context, f File) (data []byte, err er
 		return err
 	})
 	return data, err
+}
+
+// readAhead downloads small objects in parallel. It returns a copy of a whose reads of them need no request.
+func (a *Archive) readAhead(ctx context.Context, keys []string) *Archive {
+	ahead := &downloaded{Bucket: a.Bucket, keys: keys, bodies: make([][]byte, len(keys)), errs: make([]error, len(keys))}
+	var downloads sync.WaitGroup
+	for i, key := range keys {
+		downloads.Go(func() {
+			body, err := a.Bucket.Get(ctx, key)
+			if err == nil {
+				ahead.bodies[i], err = io.ReadAll(io.LimitReader(body, maxDocument))
+				_ = body.Close()
+			}
+			ahead.errs[i] = err
+		})
+	}
+	downloads.Wait()
+	copied := *a
+	copied.Bucket = ahead
+	return &copied
+}
+
+// downloaded is a bucket with the outcomes of some downloads.
+type downloaded struct {
+	bucket.Bucket
+	keys   []string
+	bodies [][]byte
+	errs   []error
+}
+
+func (d *downloaded) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	i := slices.Index(d.keys, key)
+	if i < 0 {
+		return d.Bucket.Get(ctx, key)
+	}
+	if d.errs[i] != nil {
+		return nil, d.errs[i]
+	}
+	return io.NopCloser(bytes.NewReader(d.bodies[i])), nil
 }
 
 // formatVersion is the version of everything under holdfast/.

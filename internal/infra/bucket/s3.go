@@ -32,6 +32,7 @@ const (
 	stallTimeout  = 30 * time.Second // without a byte in either direction
 	maxAttempts   = 5
 	deleteWorkers = 16
+	idleConns     = 32   // a catalog reads about four descriptions of eight backups at once
 	maxPage       = 1000 // keys in one answer to a listing
 )
 
@@ -96,7 +97,7 @@ func (o Options) configureClient(c *s3.Options) {
 	})
 	if client, ok := c.HTTPClient.(*awshttp.BuildableClient); ok {
 		c.HTTPClient = client.WithTransportOptions(func(t *http.Transport) {
-			t.DialContext, t.MaxIdleConnsPerHost, t.IdleConnTimeout = dial, deleteWorkers, stallTimeout/2
+			t.DialContext, t.MaxIdleConnsPerHost, t.IdleConnTimeout = dial, idleConns, stallTimeout/2
 			// HTTP/2 would send every retry over the one connection that has stopped answering.
 			t.Protocols = new(http.Protocols)
 			t.Protocols.SetHTTP1(true)

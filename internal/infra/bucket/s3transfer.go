@@ -125,6 +125,7 @@ func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []
 	g, ctx := errgroup.WithContext(ctx)
 	partSize := int64(len(next))
 	g.SetLimit(int(max(1, min(partWorkers, 4*partWorkers*minPartSize/partSize))))
+	sent := make(chan []byte, partWorkers+1) // buffers to use again; it can hold them all
 	var parts []types.CompletedPart
 	var err error
 	for len(next) > 0 && err == nil {
@@ -138,10 +139,19 @@ func (b *s3Bucket) putParts(ctx context.Context, key string, id *string, next []
 			})
 			if err == nil {
 				*part.ETag = aws.ToString(out.ETag)
+				sent <- data
 			}
 			return err
 		})
-		buf := bytes.NewBuffer(make([]byte, 0, partSize+bytes.MinRead))
+		select {
+		case next = <-sent:
+		default:
+			next = nil
+		}
+		if room := partSize + bytes.MinRead; int64(cap(next)) < room { // ReadFrom would double it
+			next = make([]byte, 0, room)
+		}
+		buf := bytes.NewBuffer(next[:0])
 		_, err = buf.ReadFrom(io.LimitReader(rest, partSize))
 		next, err = buf.Bytes(), cmp.Or(err, ctx.Err())
 	}

@@ -85,26 +85,54 @@ func (s *Service) work(ctx context.Context, c *settings, req Request) (Response,
 			}
 		}
 	}()
-	_, catalog, err := s.openShared(progress.WaitOutOutages(ctx, listWait), c, req)
+	listing := progress.WaitOutOutages(ctx, listWait)
+	if req.Op == OpBackup {
+		if err := s.checkShared(listing, c, req); err != nil {
+			return out, err
+		}
+		out.Backup, err = s.baseBackup(ctx, c, req, progress)
+		return out, err
+	}
+	_, catalog, err := s.openShared(listing, c, req)
 	if err != nil {
 		return out, err
 	}
-	if req.Op == OpVerify {
-		s.removeOldScratch()
-		out.Verification, err = s.verify(ctx, archiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
-	} else {
-		out.Backup, err = s.baseBackup(ctx, c, req, progress)
-	}
+	s.removeOldScratch()
+	out.Verification, err = s.verify(ctx, archiveOptions(c.Archive), catalog, c.policy.VerifyDir, req.Backup, progress)
 	return out, err
+}
+
+// checkShared is openShared for a job that needs no catalog. It lists none if it finds the primary's last upload.
+func (s *Service) checkShared(ctx context.Context, c *settings, req Request) error {
+	a, err := s.openSameURL(ctx, c, req.URL)
+	if err != nil {
+		return err
+	}
+	id, err := a.ReadIdentity(ctx)
+	if err != nil && !errors.Is(err, archive.ErrNoArchive) {
+		return err
+	}
+	if history := s.State().ClusterState.Chain; err == nil && id.Owner == s.Owner && req.Stored != 0 && len(history) > 0 {
+		if found, err := a.Reaches(ctx, id, history, req.Stored); found || err != nil {
+			return err
+		}
+	}
+	_, _, err = s.openShared(ctx, c, req)
+	return err
+}
+
+// openSameURL opens the archive, if it is configured as the primary's is.
+func (s *Service) openSameURL(ctx context.Context, c *settings, primaryURL string) (*archive.Archive, error) {
+	if url := clusterURL(c.URL, s.Cluster); url != primaryURL {
+		return nil, fmt.Errorf("%s has the archive %q, and the primary has %q", s.Self, url, primaryURL)
+	}
+	return s.open(ctx, archiveOptions(c.Archive))
 }
 
 // openShared opens the archive and checks that it is the one that the primary writes. A
 // directory with the same path may be local to each host.
 func (s *Service) openShared(ctx context.Context, c *settings, req Request) (*archive.Archive, *archive.Catalog, error) {
-	if url := clusterURL(c.URL, s.Cluster); url != req.URL {
-		return nil, nil, fmt.Errorf("%s has the archive %q, and the primary has %q", s.Self, url, req.URL)
-	}
-	a, err := s.open(ctx, archiveOptions(c.Archive))
+	a, err := s.openSameURL(ctx, c, req.URL)
 	if err != nil {
 		return nil, nil, err
 	}

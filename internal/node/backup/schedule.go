@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -148,9 +149,14 @@ func nextBackup(p config.ArchivePolicy, last time.Time) time.Time {
 	return last.Add(margin - *p.BackupAt).Truncate(p.BackupEvery).Add(p.BackupEvery + *p.BackupAt)
 }
 
-// load reads the catalog and updates the schedule, the status and the alarms.
-func (sc *scheduler) load(ctx context.Context) {
+// load reads the catalog and updates the schedule, the status and the alarms. It returns nil after a failure.
+func (sc *scheduler) load(ctx context.Context) *archive.Catalog {
 	c, err := sc.tracker.Load(ctx, sc.archive)
+	return sc.adopt(ctx, c, err)
+}
+
+// adopt is the part of load that follows the listing.
+func (sc *scheduler) adopt(ctx context.Context, c *archive.Catalog, err error) *archive.Catalog {
 	if err == nil {
 		err = sc.markSuspects(ctx, c)
 	}
@@ -165,7 +171,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		if sc.backupIsDue() || sc.loadRetry.delay > catalogMaxAge { // by then, it holds up verification and pruning too
 			sc.report(alarm.BackupFailed, fmt.Errorf("cannot list the backups: %w", err))
 		}
-		return
+		return nil
 	}
 	if sc.backupRetry.delay == 0 {
 		sc.report(alarm.BackupFailed, nil)
@@ -198,6 +204,7 @@ func (sc *scheduler) load(ctx context.Context) {
 		err = fmt.Errorf("the archive lacks WAL from %s to %s; later commits can be restored once the new base backup finishes", gaps[n-1].Start, gaps[n-1].End)
 	}
 	sc.report(alarm.ArchiveGap, err)
+	return c
 }
 
 func skippedError(id string, skipped []string) error {
@@ -246,14 +253,16 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 		sc.service.Log.Info("took a full backup in place of an incremental one", "backup", b.ID, "reason", b.FullBecause)
 	}
 	sc.report(alarm.BackupFailed, nil)
-	_ = sc.audit(ctx, sc.archive, sc.uploads, false) // the next one reports a failure
 	sc.damageChanged()
-	sc.tracker.ResetBackups()
-	sc.load(ctx) // so that the prune knows which backups are suspect
+	listed := sc.auditAndLoad(ctx) // so that the prune knows which backups are suspect
 	if sc.newestSuspect && !sc.loadedAt.IsZero() {
 		out.Backup.Suspect = suspectBecause(string(out.Node))
 	}
-	pruned := sc.prune(ctx, sc.archive, sc.tracker.Load, archive.Retention{InUse: sc.beingVerified()})
+	tracked := sc.tracker.Load
+	if listed != nil {
+		tracked = func(context.Context, *archive.Archive) (*archive.Catalog, error) { return listed, nil }
+	}
+	pruned := sc.prune(ctx, sc.archive, tracked, archive.Retention{InUse: sc.beingVerified()})
 	if pruned || sc.loadedAt.IsZero() {
 		sc.tracker.ResetBackups()
 		sc.load(ctx)
@@ -261,6 +270,20 @@ func (sc *scheduler) backUp(ctx context.Context, incremental bool) (out Response
 	sc.backupRetry.record(sc.needsBackup || sc.mayHoldDamage() || sc.lastVerdict().needsBackup()) // never loop on backups that do not help
 	wait.Signal(sc.copyNow)
 	return out
+}
+
+// auditAndLoad lists all backups during an audit. It lists them again if the audit has repaired anything or changed its verdict.
+func (sc *scheduler) auditAndLoad(ctx context.Context) *archive.Catalog {
+	var auditing sync.WaitGroup
+	auditing.Go(func() { _ = sc.audit(ctx, sc.archive, sc.uploads, false) }) // the next one reports a failure
+	sc.tracker.ResetBackups()
+	c, err := sc.tracker.Load(ctx, sc.archive)
+	auditing.Wait()
+	if sc.stale.Load() {
+		sc.tracker.ResetBackups()
+		return sc.load(ctx)
+	}
+	return sc.adopt(ctx, c, err)
 }
 
 // standbys returns the streaming members that may run a job. Read replicas may delay replay,

@@ -66,7 +66,7 @@ func Keys(t testing.TB, b bucket.Bucket, prefix string) (keys []string) {
 
 func roundTrip(t *testing.T, b bucket.Bucket) {
 	const key = "a b/ü+%20&.gz"
-	for _, size := range []int{1, 8 << 20, 16<<20 + 1, 0} {
+	for _, size := range []int{1, 8 << 20, 48<<20 + 1, 0} {
 		data := make([]byte, size)
 		_, _ = rand.Read(data)
 		Put(t, b, key, data)
