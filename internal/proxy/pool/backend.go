@@ -11,8 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/holdfast-db/holdfast/internal/sys/mutation"
 )
 
 const (
