@@ -41,7 +41,7 @@ var shapes = []shape{
 // BenchmarkBackups compares `holdfast backup create` on a cluster of one node, and `holdfast restore`,
 // with pgBackRest's zstd and block increments. Both have two workers, and a cold cache for each step.
 // The bucket is versitygw behind TLS, with 30 ms for each request. The restore includes the increments
-// and recovery, for which pgBackRest fetches the WAL ahead with archive-async. Sizes leave out the WAL.
+// and recovery, for which pgBackRest fetches a bucket's WAL ahead with archive-async. Sizes leave out the WAL.
 //
 // HOLDFAST_BENCH_ONE_IN=10 changes a tenth of the pages, and not a hundredth. HOLDFAST_BENCH_DATA
 // names a directory that keeps the databases for the next run.
@@ -71,6 +71,7 @@ type match struct {
 	node       *clustertest.Node
 	theirs     *archive.Archive
 	pgBackRest string   // the command
+	getFlags   string   // of its archive-get
 	cached     []string // directories to evict
 }
 
@@ -97,7 +98,7 @@ func newMatch(b *testing.B, sh shape, onS3 bool) *match {
 		ca := m.newPath()
 		check(b, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}), 0o644))
 		ours.Options, theirs.Options = gateway.Options("holdfast"), gateway.Options("pgbackrest")
-		ours.Endpoint, ours.CAFile = front.URL, ca
+		ours.Endpoint, ours.CAFile, m.getFlags = front.URL, ca, " --archive-async"
 		m.cached = append(m.cached, filepath.Dir(gateway.CredentialsFile))
 		conf = fmt.Sprintf(pgBackRestConf, "/pgbackrest/shop", front.URL, m.mkdir(), blockIncrements, m.node.DataDir(), m.node.RunDir())
 		keys = fmt.Sprintf("url: %s\n  endpoint: %s\n  ca_file: %s\n  credentials_file: %s", ours.URL, ours.Endpoint, ca, ours.CredentialsFile)
@@ -196,7 +197,7 @@ func (m *match) play(sh shape) {
 	})
 	m.measureRestore("pgbackrest-restore", func(dir string) *server {
 		m.shell(fmt.Sprintf("cd %s && sed -i '/^max_/!d' holdfast.conf && echo 'local all all trust' >pg_hba.conf", dir))
-		return m.recoverWith(dir, m.pgBackRest+" --archive-async --pg1-path="+dir+" archive-get ")
+		return m.recoverWith(dir, m.pgBackRest+m.getFlags+" --pg1-path="+dir+" archive-get ")
 	}, func(dir string) *exec.Cmd {
 		return m.shellCommand(m.pgBackRest + " --archive-mode=off --pg1-path=" + dir + " restore")
 	})
