@@ -27,7 +27,9 @@ func simple(sql string) messages      { return messages{&pgproto3.Query{String: 
 func execute(name string) messages {
 	return messages{&pgproto3.Bind{PreparedStatement: name}, &pgproto3.Execute{}}
 }
-func batch(ready int, parts ...messages) write { return write{ready: ready, sent: slices.Concat(parts...)} }
+func batch(ready int, parts ...messages) write {
+	return write{ready: ready, sent: slices.Concat(parts...)}
+}
 
 // converse returns the answers. Another client runs a query after each write that leaves it the backend.
 func converse(t *testing.T, address string, writes ...write) (answers string) {
