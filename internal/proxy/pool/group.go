@@ -3,6 +3,7 @@ package pool
 import (
 	"errors"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -83,7 +84,7 @@ func (p *Pool) forgetUnused() {
 func (c *client) admit() (*backend, error) {
 	p, g := c.pool, c.group
 	for began := time.Now(); ; {
-		given, ok := c.grantAtLogin()
+		given, ok := c.grantAtLogin(false)
 		var b *backend
 		var err error
 		switch {
@@ -113,8 +114,8 @@ func (c *client) admit() (*backend, error) {
 	}
 }
 
-// grantAtLogin also sets c.login, if Postgres has just admitted a client like c.
-func (c *client) grantAtLogin() (given grant, ok bool) {
+// grantAtLogin also sets c.login, if Postgres has just admitted a client like c. See choose for mayTake.
+func (c *client) grantAtLogin(mayTake bool) (given grant, ok bool) {
 	p, g := c.pool, c.group
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -123,7 +124,8 @@ func (c *client) grantAtLogin() (given grant, ok bool) {
 	if len(g.queue) > 0 || p.drain != 0 {
 		return grant{}, false
 	}
-	if given, ok, _ = p.choose(c, p.idleBackends(), now, now, false); ok {
+	idle := slices.DeleteFunc(p.idleBackends(), func(b *backend) bool { return b.awaitsFirstStatement(now, admissionLife) })
+	if given, ok, _ = p.choose(c, idle, now, now, mayTake); ok {
 		p.apply(g, given, now)
 	}
 	return given, ok

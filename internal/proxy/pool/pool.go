@@ -67,8 +67,10 @@ type Pool struct {
 	mu sync.Mutex
 	allocator
 	redispatch *time.Timer
-	drain      uint64 // see SetDrain
-	announced  uint64 // the last drain that was complete
+	probed     time.Time // when the last probe ended; zero if it failed
+	placeless  int       // probes that have succeeded, and wait for a place
+	drain      uint64    // see SetDrain
+	announced  uint64    // the last drain that was complete
 	clients    map[*client]struct{}
 	byKey      map[string]*client // those that have logged in
 	groups     map[groupKey]*group

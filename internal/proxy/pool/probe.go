@@ -3,6 +3,8 @@ package pool
 import (
 	"context"
 	"time"
+
+	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A probe is a login beyond the pool's limits. It asks Postgres about a client for which the pool has no place.
@@ -38,33 +40,63 @@ func (g *group) probeTurn(options string) chan struct{} {
 	return g.probing[options]
 }
 
-// acquireProbe returns the share of p.probing that it has taken. Only the first in line computes its share,
-// because the budget can change while the others wait.
-func (p *Pool) acquireProbe(ctx context.Context, alone bool) (share int64, err error) {
+// acquireProbe returns the share of p.probing that it has taken, or 0 once needless reports true. Only the
+// first in line asks that and computes its share, because the budget can change while the others wait.
+func (p *Pool) acquireProbe(ctx context.Context, alone bool, needless func() bool) (share int64, err error) {
 	select {
 	case p.probeLine <- struct{}{}:
 		defer func() { <-p.probeLine }()
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	share = allProbes
-	if !alone {
-		p.mu.Lock()
-		share /= int64(p.budget.probes(p.places, time.Now()))
-		p.mu.Unlock()
+	for ctx.Err() == nil {
+		if needless() {
+			return 0, nil
+		}
+		share = allProbes
+		if !alone {
+			p.mu.Lock()
+			share /= int64(p.budget.probes(p.places, time.Now()))
+			p.mu.Unlock()
+		}
+		brief, cancel := context.WithTimeout(ctx, retryLogin)
+		err = p.probing.Acquire(brief, share)
+		cancel()
+		if err == nil {
+			return share, nil
+		}
 	}
-	return share, p.probing.Acquire(ctx, share)
+	return 0, ctx.Err()
 }
 
-// tryProbe holds a share of Pool.probing for as long as the pool has a connection too many.
+// probesAreSlow reports whether the last probe to end has succeeded after since, and none has ended for a while.
+// The logins in line would then probably succeed too, and take the idle backends' places in the end.
+func (p *Pool) probesAreSlow(since time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.placeless == 0 && p.probed.After(since) && time.Since(p.probed) > evictAfter
+}
+
+// tryProbe holds a share of Pool.probing for as long as the pool has a connection too many. If a place
+// turns up first, it logs in there.
 func (c *client) tryProbe(alone bool) (*backend, error) {
 	p := c.pool
 	if c.isAdmitted() {
 		return nil, nil
 	}
-	share, err := p.acquireProbe(c.ctx, alone)
+	var given grant
+	joined, granted := time.Now(), false
+	share, err := p.acquireProbe(c.ctx, alone, func() bool {
+		if !alone {
+			given, granted = c.grantAtLogin(p.probesAreSlow(joined))
+		}
+		return granted
+	})
 	if err != nil {
 		return nil, context.Cause(c.ctx)
+	}
+	if granted {
+		return c.redeem(given)
 	}
 	defer p.probing.Release(share)
 	if c.isAdmitted() {
@@ -72,9 +104,10 @@ func (c *client) tryProbe(alone bool) (*backend, error) {
 	}
 	b, err := c.group.open(c.ctx, c.params, true)
 	if err != nil {
+		p.update(func() { p.probed = time.Time{} })
 		return nil, err
 	}
-	if !c.takePlace() {
+	if !c.awaitPlace(b.login.finished.Sub(b.login.began) + 2*evictAfter) {
 		p.discard(b)
 		return nil, nil
 	}
@@ -88,8 +121,22 @@ func (c *client) isAdmitted() bool {
 	return c.group.admission(c.options, time.Now()) != nil
 }
 
-// takePlace reserves a place that is free, or that another group's idle backend gives up.
-func (c *client) takePlace() (reserved bool) {
+// awaitPlace ends a successful probe. It waits a while for a place that is about to turn up, which saves another login.
+func (c *client) awaitPlace(patience time.Duration) bool {
+	p, since := c.pool, time.Now()
+	p.update(func() { p.placeless++ })
+	defer p.update(func() { p.placeless, p.probed = p.placeless-1, time.Now() })
+	for {
+		reserved, soon := c.takePlace(since)
+		if reserved || !soon || time.Since(since) > patience || !wait.Sleep(c.ctx, retryLogin) {
+			return reserved
+		}
+	}
+}
+
+// takePlace reserves a place that is free, or that another group's idle backend gives up. Otherwise soon
+// reports whether the group has none, and others' backends are only too new or still logging in.
+func (c *client) takePlace(since time.Time) (reserved, soon bool) {
 	p, g := c.pool, c.group
 	var given grant
 	p.update(func() {
@@ -97,14 +144,26 @@ func (c *client) takePlace() (reserved bool) {
 			return
 		}
 		now := time.Now()
-		given, _, _ = p.choose(c, p.idleBackends(), now, now, true)
+		given, _, soon = p.choose(c, p.idleBackends(), since, now, true)
+		soon = g.places == 0 && (soon || p.hasLoginsUnderWay())
 		if given.reserved {
 			p.apply(g, given, now)
 		}
 	})
 	if given.reserved && given.backend != nil && !p.retire(given.backend) {
 		p.update(func() { p.reserve(g, -1) })
-		return false
+		return false, false
 	}
-	return given.reserved
+	return given.reserved, soon
+}
+
+// hasLoginsUnderWay reports whether a place has no backend yet. The caller holds mu.
+func (p *Pool) hasLoginsUnderWay() bool {
+	filled := 0
+	for _, b := range p.backends {
+		if !b.extra {
+			filled++
+		}
+	}
+	return filled < p.places
 }
