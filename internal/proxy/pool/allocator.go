@@ -181,16 +181,11 @@ func keepsTurn(b *backend, g *group, since, now time.Time) bool {
 	if b.group == g {
 		return idle < turnGap && waited < turnWait
 	}
-	if b.awaitsFirstStatement(now, evictAfter) {
+	if b.announced && b.holder == nil && idle < evictAfter { // its owner has logged in, and its first statement is on the way
 		return true
 	}
 	hasFairShare := g.places+1 >= b.group.places
 	return hasFairShare && idle < evictAfter && min(waited, now.Sub(g.served)) < evictAfter
-}
-
-// awaitsFirstStatement reports whether b's owner has logged in within the limit, and has sent nothing since.
-func (b *backend) awaitsFirstStatement(now time.Time, limit time.Duration) bool {
-	return b.announced && b.holder == nil && now.Sub(b.idleSince) < limit
 }
 
 func givesWayBefore(b, other *backend) bool {

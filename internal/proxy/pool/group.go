@@ -3,7 +3,6 @@ package pool
 import (
 	"errors"
 	"maps"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -124,8 +123,7 @@ func (c *client) grantAtLogin(mayTake bool) (given grant, ok bool) {
 	if len(g.queue) > 0 || p.drain != 0 {
 		return grant{}, false
 	}
-	idle := slices.DeleteFunc(p.idleBackends(), func(b *backend) bool { return b.awaitsFirstStatement(now, admissionLife) })
-	if given, ok, _ = p.choose(c, idle, now, now, mayTake); ok {
+	if given, ok, _ = p.choose(c, p.idleBackends(), now, now, mayTake); ok {
 		p.apply(g, given, now)
 	}
 	return given, ok

@@ -68,7 +68,6 @@ type Pool struct {
 	allocator
 	redispatch *time.Timer
 	probed     time.Time // when the last probe ended; zero if it failed
-	placeless  int       // probes that have succeeded, and wait for a place
 	drain      uint64    // see SetDrain
 	announced  uint64    // the last drain that was complete
 	clients    map[*client]struct{}

@@ -3,8 +3,6 @@ package pool
 import (
 	"context"
 	"time"
-
-	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
 
 // A probe is a login beyond the pool's limits. It asks Postgres about a client for which the pool has no place.
@@ -74,7 +72,7 @@ func (p *Pool) acquireProbe(ctx context.Context, alone bool, needless func() boo
 func (p *Pool) probesAreSlow(since time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.placeless == 0 && p.probed.After(since) && time.Since(p.probed) > evictAfter
+	return p.probed.After(since) && time.Since(p.probed) > evictAfter
 }
 
 // tryProbe holds a share of Pool.probing for as long as the pool has a connection too many. If a place
@@ -107,7 +105,8 @@ func (c *client) tryProbe(alone bool) (*backend, error) {
 		p.update(func() { p.probed = time.Time{} })
 		return nil, err
 	}
-	if !c.awaitPlace(b.login.finished.Sub(b.login.began) + 2*evictAfter) {
+	p.update(func() { p.probed = time.Now() })
+	if !c.takePlace() {
 		p.discard(b)
 		return nil, nil
 	}
@@ -121,22 +120,8 @@ func (c *client) isAdmitted() bool {
 	return c.group.admission(c.options, time.Now()) != nil
 }
 
-// awaitPlace ends a successful probe. It waits a while for a place that is about to turn up, which saves another login.
-func (c *client) awaitPlace(patience time.Duration) bool {
-	p, since := c.pool, time.Now()
-	p.update(func() { p.placeless++ })
-	defer p.update(func() { p.placeless, p.probed = p.placeless-1, time.Now() })
-	for {
-		reserved, soon := c.takePlace(since)
-		if reserved || !soon || time.Since(since) > patience || !wait.Sleep(c.ctx, retryLogin) {
-			return reserved
-		}
-	}
-}
-
-// takePlace reserves a place that is free, or that another group's idle backend gives up. Otherwise soon
-// reports whether the group has none, and others' backends are only too new or still logging in.
-func (c *client) takePlace(since time.Time) (reserved, soon bool) {
+// takePlace reserves a place that is free, or that another group's idle backend gives up.
+func (c *client) takePlace() (reserved bool) {
 	p, g := c.pool, c.group
 	var given grant
 	p.update(func() {
@@ -144,26 +129,14 @@ func (c *client) takePlace(since time.Time) (reserved, soon bool) {
 			return
 		}
 		now := time.Now()
-		given, _, soon = p.choose(c, p.idleBackends(), since, now, true)
-		soon = g.places == 0 && (soon || p.hasLoginsUnderWay())
+		given, _, _ = p.choose(c, p.idleBackends(), now, now, true)
 		if given.reserved {
 			p.apply(g, given, now)
 		}
 	})
 	if given.reserved && given.backend != nil && !p.retire(given.backend) {
 		p.update(func() { p.reserve(g, -1) })
-		return false, false
+		return false
 	}
-	return given.reserved, soon
-}
-
-// hasLoginsUnderWay reports whether a place has no backend yet. The caller holds mu.
-func (p *Pool) hasLoginsUnderWay() bool {
-	filled := 0
-	for _, b := range p.backends {
-		if !b.extra {
-			filled++
-		}
-	}
-	return filled < p.places
+	return given.reserved
 }
