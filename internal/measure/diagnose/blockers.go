@@ -12,7 +12,7 @@ import (
 
 // lockProbe lists waiting sessions and the sessions that they wait for. Any session that is hidden from this role may be waiting.
 var lockProbe = probe{name: "blocking sessions", sql: `SELECT * FROM (WITH w AS MATERIALIZED (SELECT pid, nullif(pg_blocking_pids(pid), '{}') AS blockers
- FROM (SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE wait_event_type = 'Lock' OR backend_type IS NULL AND datid IS NOT NULL
+ FROM (SELECT pid FROM pg_catalog.pg_stat_get_activity(NULL) WHERE wait_event_type = 'Lock' AND ` + isAgent + ` IS NOT TRUE OR backend_type IS NULL AND datid IS NOT NULL
  ORDER BY query_start, backend_xmin IS NULL LIMIT 200) x)
  SELECT jsonb_build_object(` + sessionColumns + `, 'waiting', wait_event_type = 'Lock' OR blockers IS NOT NULL, 'blockers', array_to_string(blockers, ' '),
  'age', extract(epoch FROM clock_timestamp() - coalesce(xact_start, state_change)))::text

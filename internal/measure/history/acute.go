@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
@@ -40,15 +39,15 @@ func isAtWork(wait string) bool {
 }
 
 // withFailing adds to a surge of rollbacks the statements that no longer succeed as often. Weight is the rate of the rollbacks.
-func (j *judge) withFailing(i Incident, now time.Time) Incident {
+func (j *judge) withFailing(i Incident) Incident {
 	const mostNamed = 3
-	failing := j.habits.fallen(i.Weight / 3)
+	failing := j.habits.fallen(i.Weight/3, j.failingSince.Add(-diagnose.WindowLength))
 	slices.SortFunc(failing, func(x, y suspect) int {
 		distance := func(s suspect) float64 { return math.Abs(s.usualRate - s.rate - i.Weight) }
 		return cmp.Or(cmp.Compare(distance(x), distance(y)), cmp.Compare(x.Text, y.Text))
 	})
 	for _, s := range failing {
-		if changed := j.culprit(s, diagnose.Clues{}, now).justBefore(false); len(changed) > 0 {
+		if changed := j.culprit(s, diagnose.Clues{}, j.failingSince).justBefore(false); len(changed) > 0 {
 			failing, i.JustBefore = []suspect{s}, changed
 			i.Advice = "Review that change, and read the errors with `holdfast logs`."
 			break

@@ -194,14 +194,14 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 // adopt takes a rate of all calls as usual, because the server has coped with it.
 func (h *habits) adopt(rate float64) { h.all.calls = rate * h.all.seconds }
 
-// fallen returns the statements whose calls a second have lately halved, and fallen by at least that much.
-func (h *habits) fallen(least float64) (all []suspect) {
+// fallen returns the statements whose calls a second have halved since a moment, and fallen by at least that much.
+func (h *habits) fallen(least float64, since time.Time) (all []suspect) {
 	for _, usual := range h.statements {
-		s := suspect{Statement: usual.latest, usualRate: usual.tempo.rate(), onset: usual.seen}
+		s := suspect{Statement: usual.latest, usualRate: usual.tempo.rate()}
 		if usual.seen.Equal(h.last) {
 			s.rate = usual.rate
 		}
-		if h.last.Sub(usual.seen) < habitTime && usual.tempo.seconds >= 2*diagnose.WindowLength.Seconds() && s.usualRate-s.rate >= max(least, s.rate) {
+		if usual.seen.After(since) && usual.tempo.seconds >= 2*diagnose.WindowLength.Seconds() && s.usualRate-s.rate >= max(least, s.rate) {
 			all = append(all, s)
 		}
 	}

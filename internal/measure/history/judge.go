@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"math"
 	"regexp"
 	"slices"
@@ -19,7 +20,8 @@ type judge struct {
 	slow                        []diagnose.Evidence // the last windows, while they were slow
 	habits                      habits
 	plans                       plans
-	scanned                     []string // of the last window
+	failingSince                time.Time // the first of the last windows with many rollbacks, or zero
+	scanned                     []string  // of the last window
 }
 
 const (
@@ -94,10 +96,13 @@ func (j *judge) period(w diagnose.Window) Period {
 	if i := j.blame(s); i != nil {
 		p.Incidents = append(p.Incidents, withApplication(*i, e))
 	}
-	if remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused), unusualFactor) && d.Rollbacks != nil {
-		base.Finding, base.Cost, base.Weight = *d.Rollbacks, rounded(busy+p.Length().Seconds()), valueOf(d.Rates.CommitsRefused)
-		p.Incidents = append(p.Incidents, j.withFailing(base, w.To))
+	if unusual := remember(&j.rollbacks, valueOf(d.Rates.CommitsRefused), unusualFactor); !unusual || d.Rollbacks == nil {
+		j.failingSince = time.Time{}
+		return p
 	}
+	j.failingSince = cmp.Or(j.failingSince, w.From)
+	base.Finding, base.Cost, base.Weight = *d.Rollbacks, rounded(busy+p.Length().Seconds()), valueOf(d.Rates.CommitsRefused)
+	p.Incidents = append(p.Incidents, j.withFailing(base))
 	return p
 }
 

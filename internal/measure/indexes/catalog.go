@@ -2,6 +2,7 @@ package indexes
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -184,7 +185,9 @@ func (c *catalog) surplus() (redundant []Finding, droppable []Droppable) {
 			if other == nil || t.Extension {
 				continue
 			}
-			if isTwin := len(other.Keys) == len(i.Keys); isTwin || !i.anyPart(c.servesForeignKey) {
+			const mostGrowth = 3 // its scans would read that many times the pages
+			isPrefixOfSimilar := !i.anyPart(c.servesForeignKey) && other.size() <= mostGrowth*i.size()
+			if isTwin := len(other.Keys) == len(i.Keys); isTwin || isPrefixOfSimilar {
 				kept[other], kept[i] = true, true
 				redundant = append(redundant, c.finding(Redundant, t, i, redundancy(i, other)))
 			}
@@ -221,6 +224,9 @@ func (c *catalog) invalid(names []string) (findings []Finding) {
 	return findings
 }
 
+// rebuildSuffix is what REINDEX CONCURRENTLY adds to the name of the new index, and then to that of the old one.
+var rebuildSuffix = regexp.MustCompile(`_cc(?:new|old)\d*"?$`)
+
 func (c *catalog) invalidFinding(t *table, i *index) Finding {
 	const useless = "No query can use it, but writes may still update it. "
 	twin := slices.IndexFunc(t.indexes, func(other *index) bool {
@@ -228,7 +234,7 @@ func (c *catalog) invalidFinding(t *table, i *index) Finding {
 		return other.covers(i) && (!i.Unique || enforcesTheSame)
 	})
 	switch {
-	case !i.Live:
+	case !i.Live || rebuildSuffix.MatchString(i.Name) && i.Parent == 0:
 		return c.finding(Invalid, t, i, "A concurrent drop or rebuild was interrupted, and has left it behind.")
 	case twin >= 0 && i.Parent == 0:
 		return c.finding(Invalid, t, i, useless+t.indexes[twin].Name+" does its work.")
@@ -236,14 +242,19 @@ func (c *catalog) invalidFinding(t *table, i *index) Finding {
 	f := c.finding(Invalid, t, i, useless+"A concurrent build or drop has failed or was interrupted, as by a switchover.")
 	f.SQL = []string{"REINDEX INDEX CONCURRENTLY " + i.Name + ";"}
 	if i.Unique {
-		f.Evidence += " The table may have duplicates, which you must remove first."
+		var keys []string
+		for _, k := range i.Keys {
+			keys = append(keys, k.Column)
+		}
+		f.Evidence += fmt.Sprintf(" First remove any duplicates, or the rebuild fails too: SELECT %[1]s, count(*) FROM %[2]s GROUP BY %[1]s HAVING count(*) > 1 finds them.",
+			strings.Join(keys, ", "), t.Name)
 	}
 	return f
 }
 
 // createSQL builds a partitioned table's index on each partition first. The last statement then only attaches those.
-func (t *table) createSQL(columns []string) (sql []string) {
-	list := " (" + strings.Join(columns, ", ") + ");"
+func (t *table) createSQL(method string, columns []string) (sql []string) {
+	list := method + " (" + strings.Join(columns, ", ") + ");"
 	for _, leaf := range t.leaves() {
 		sql = append(sql, "CREATE INDEX CONCURRENTLY ON "+leaf.Name+list)
 	}

@@ -26,8 +26,10 @@ type column struct {
 	Text   bool
 	// Sortable means that its type has a B-tree operator class that is known to serve its comparisons.
 	Sortable bool
-	Width    float64
-	Nulls    float64 // as a share of the rows
+	// Unbounded text can be longer than the 2.7 kB that a B-tree takes. Ordered values follow the order of the table's pages.
+	Unbounded, Ordered bool
+	Width              float64
+	Nulls              float64 // as a share of the rows
 	// Share of the rows has the same value as a random row. Frequent values weigh more, as they do in lookups.
 	Share float64
 }
@@ -73,6 +75,7 @@ type indexKey struct {
 	column
 	function   string
 	descending bool
+	hashed     bool // it is compared only for equality, and may be too long for a B-tree
 }
 
 func (k indexKey) expression() string {
@@ -93,7 +96,15 @@ func (c *catalog) missing(t *table, keys []indexKey, evidence string) Finding {
 		}
 		f.Columns, width = append(f.Columns, text), width+k.Width
 	}
-	f.Bytes, f.SQL = int64(t.rows()*width/fill), t.createSQL(f.Columns)
+	method := ""
+	switch {
+	case len(keys) == 1 && keys[0].hashed:
+		const hashEntry = 32
+		method, width = " USING hash", hashEntry
+	case slices.ContainsFunc(keys, func(k indexKey) bool { return k.Unbounded }):
+		f.Evidence += " The index refuses a row whose text in it is over 2.7 kB: create it only if there can be none."
+	}
+	f.Bytes, f.SQL = int64(t.rows()*width/fill), t.createSQL(method, f.Columns)
 	return f
 }
 

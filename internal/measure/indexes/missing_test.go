@@ -123,3 +123,32 @@ func (f fixture) fastest(c *pgx.Conn, sql string) time.Duration {
 	}
 	return fastest
 }
+
+func TestAdviceDoesNoHarm(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := start(t, pgtest.BinDir(t))
+	f.run(`CREATE TABLE messages AS SELECT i / 200 AS room, i AS sent, md5(i::text) AS link, repeat(md5(i::text), 4) AS body, i % 9000 = 0 AS pinned FROM generate_series(1, 120000) i`,
+		"CREATE INDEX narrow ON messages (room); CREATE INDEX wide ON messages (room, body)", "VACUUM ANALYZE")
+	c := f.connect()
+	for _, sql := range []string{"SELECT * FROM messages WHERE link = md5('%d')", "SELECT %d, * FROM messages ORDER BY sent DESC LIMIT 10", "SELECT %d, * FROM messages WHERE pinned"} {
+		f.fastest(c, sql)
+	}
+	r := Combine(time.Now(), f.survey())
+	if got := slices.Concat(subjects(r, Missing), subjects(r, Redundant)); !slices.Equal(got, []string{"messages (link)"}) {
+		t.Errorf("the advice is about %q", got)
+	}
+	if text := strings.Join(r.Unchecked, " "); !strings.Contains(text, noCertainIndex) || !strings.Contains(text, "WHERE pinned") {
+		t.Errorf("the report does not name the scan without advice: %q", text)
+	}
+	for _, finding := range r.Findings {
+		f.run(finding.SQL...)
+	}
+	f.run("INSERT INTO messages (link) SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i")
+}
+
+func TestASkippedDatabaseIsNoAllClear(t *testing.T) {
+	r := Combine(time.Now(), Survey{Server: "a", Unchecked: []string{"the database app was not checked"}})
+	if !strings.HasPrefix(r.Summary(), "Not everything could be checked") {
+		t.Error(r.Summary())
+	}
+}

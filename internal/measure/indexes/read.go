@@ -104,6 +104,7 @@ func readCatalog(ctx context.Context, c *pgx.Conn, database string) (*catalog, e
 // columnsSQL reads how frequent the common values are, and not the values.
 const columnsSQL = `SELECT c.oid::int8 AS table, a.attname AS name, quote_ident(a.attname) AS quoted, typname IN ('text', 'varchar') AS text,
  typtype = 'e' OR typname IN ('int2', 'int4', 'int8', 'numeric', 'float8', 'bool', 'text', 'varchar', 'citext', 'uuid', 'inet', 'date', 'timestamp', 'timestamptz') AS sortable,
+ typname IN ('text', 'varchar', 'citext') AND atttypmod NOT BETWEEN 0 AND 600 AS unbounded, abs(correlation) >= 0.5 AS ordered,
  avg_width AS width, null_frac AS nulls,
  m.squares + greatest(1 - null_frac - m.total, 0) ^ 2 / greatest(CASE WHEN n_distinct < 0 THEN -n_distinct * reltuples ELSE n_distinct END - m.count, 1) AS share
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute a ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid

@@ -134,6 +134,12 @@ func (s scan) few(rows float64) bool {
 	return rows <= matchesPerPage*min(s.Pages, s.table.pages())
 }
 
+// looksForFew reports whether the statement passes a whole table, and its filter keeps few rows.
+func (s scan) looksForFew() bool {
+	sums := slices.ContainsFunc(s.above, func(n explain.Node) bool { return n.Type == "Aggregate" })
+	return s.isOnePass() && s.dominates() && s.few(s.Rows) && len(s.step.Filter) > 0 && !sums
+}
+
 // forScan advises the smallest index that is certain to replace a scan.
 func (c *catalog) forScan(s scan) (Finding, bool) {
 	if !s.dominates() || !s.few(s.Rows) || s.table.RowSecurity { // a policy can forbid the use of an index
@@ -188,6 +194,7 @@ func (s scan) bySelectiveColumn() []indexKey {
 	var keys []indexKey
 	for _, c := range s.step.Filter {
 		if k, usable := s.key(c.Column, c.Function); usable && c.Operator == "=" && s.few(k.Share*s.table.rows()) {
+			k.hashed = k.Unbounded
 			keys = append(keys, k)
 		}
 	}
@@ -265,13 +272,21 @@ func (s scan) byOrder() (keys []indexKey) {
 	order := s.above[sorting].SortKeys
 	for _, by := range order {
 		k, usable := s.key(by.Name, "")
-		if !usable {
+		if !usable || len(s.step.Filter) == 0 && k.Ordered && s.table.hasOrderedLookup() {
 			return nil
 		}
 		k.descending = by.Descending != order[0].Descending // an index is read in either direction
 		keys = append(keys, k)
 	}
 	return distinct(keys)
+}
+
+// hasOrderedLookup reports whether an index finds rows that lie together. The planner would serve ORDER BY with LIMIT
+// for those from an index of the order too, and pass most of the table to reach old ones.
+func (t *table) hasOrderedLookup() bool {
+	return slices.ContainsFunc(t.leaves(), func(leaf *table) bool {
+		return slices.ContainsFunc(leaf.indexes, func(i *index) bool { return !i.Unique && leaf.columns[unquote(i.Keys[0].Column)].Ordered })
+	})
 }
 
 // partitionSuffix is what a plan adds to a table's alias for each partition.
@@ -303,6 +318,7 @@ func (s scan) byJoinKey() []indexKey {
 		for _, side := range pair {
 			k, usable := s.key(side.Name, "")
 			if side.Alias == alias && usable && s.few(partners.Rows*max(k.Share*s.table.rows(), 1)) {
+				k.hashed = k.Unbounded
 				return []indexKey{k}
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 	"github.com/holdfast-db/holdfast/internal/postgres/explain"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 )
@@ -191,7 +192,11 @@ func (v *surveyor) findMissing(ctx context.Context, c *pgx.Conn, cat *catalog, s
 		if err := v.readColumns(ctx, c, cat, s.table); err != nil {
 			return err
 		}
-		add(cat.forScan(s))
+		f, advised := cat.forScan(s)
+		add(f, advised)
+		if !advised && s.looksForFew() {
+			v.skip("a statement reads all of %s in the database %s for few rows, but no index is certain to help: %s", s.table.Name, cat.database, diagnose.UsageText(s.Text))
+		}
 	}
 	for _, t := range cat.list {
 		for _, k := range cat.uncheckedKeys(t) {
@@ -228,7 +233,7 @@ func (v *surveyor) scans(ctx context.Context, cat *catalog, statements []Stateme
 		session.Close()
 	}
 	if refused > 0 {
-		v.skip("%d of %d costly statements in the database %s could not be planned", refused, len(statements), cat.database)
+		v.skip("%d of %d costly statements in the database %s could not be planned, as happens without the rights or the search_path that they ran with", refused, len(statements), cat.database)
 	}
 	return scans
 }

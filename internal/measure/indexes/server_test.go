@@ -82,7 +82,7 @@ func (f fixture) survey() Survey {
 		}}
 	survey, err := s.Survey(f.t.Context(), Request{Findings: true})
 	f.must(err)
-	if len(survey.Unchecked) > 0 {
+	if slices.ContainsFunc(survey.Unchecked, func(text string) bool { return !strings.Contains(text, noCertainIndex) }) {
 		f.t.Errorf("unchecked: %q", survey.Unchecked)
 	}
 	return survey
@@ -96,6 +96,8 @@ func (f fixture) eventually(what string, holds func() bool) {
 		f.t.Fatalf("timed out waiting for %s", what)
 	}
 }
+
+const noCertainIndex = "no index is certain to help"
 
 func subjects(r Report, kind Kind) (names []string) {
 	for _, f := range r.Findings {
@@ -141,6 +143,9 @@ func testCatalog(t *testing.T, f fixture) {
 	if _, err := f.connect().Exec(t.Context(), "CREATE UNIQUE INDEX CONCURRENTLY failed ON t (a)"); err == nil {
 		t.Fatal("the table has no duplicates")
 	}
+	if _, err := f.connect().Exec(t.Context(), "REINDEX INDEX CONCURRENTLY failed"); err == nil {
+		t.Fatal("the rebuild found no duplicates")
+	}
 	blocker, builder, building := f.connect(), f.connect(), make(chan error, 1)
 	_, err := blocker.Exec(t.Context(), "BEGIN; INSERT INTO parents VALUES (1)")
 	f.must(err)
@@ -160,7 +165,7 @@ func testCatalog(t *testing.T, f fixture) {
 	f.must(err)
 	for _, r := range []Report{Combine(time.Now(), f.survey()), Combine(time.Now(), foreign)} {
 		for kind, want := range map[Kind]string{
-			Invalid:   "failed",
+			Invalid:   "failed failed_ccnew",
 			Redundant: `"Twin<""s>" included lowered_again of_primary_key prefix`,
 			Unused:    "other_class other_collation other_method other_order partial partitioned plain raised", // the others replace one, or have a purpose
 		} {
@@ -177,7 +182,7 @@ func testCatalog(t *testing.T, f fixture) {
 	f.must(blocker.Close(t.Context()))
 	f.run("UPDATE t SET a = id")
 	survey := f.survey()
-	if got := subjects(Report{Findings: survey.Findings}, Invalid); !slices.Equal(got, []string{"failed", "parents_pkey_ccnew"}) {
+	if got := subjects(Report{Findings: survey.Findings}, Invalid); !slices.Equal(got, []string{"failed", "failed_ccnew", "parents_pkey_ccnew"}) {
 		t.Errorf("after the interrupted rebuild, these are invalid: %s", got)
 	}
 	for _, d := range survey.Droppable {
@@ -189,6 +194,7 @@ func testCatalog(t *testing.T, f fixture) {
 	if left := f.survey().Findings; len(left) > 0 {
 		t.Errorf("after all advice: %+v", left)
 	}
+	f.run("CREATE TABLE failed_ccnew ()") // the leftover was dropped, and not rebuilt
 }
 
 func TestCounters(t *testing.T) {

@@ -25,6 +25,9 @@ func (r Report) Summary() string {
 			parts = append(parts, fmt.Sprintf("%d %s", counts[kind], kind))
 		}
 	}
+	if len(parts) == 0 && len(r.Unchecked) > 0 {
+		return "Not everything could be checked" + where + ". The rest has no invalid, missing, redundant or unused index."
+	}
 	if len(parts) == 0 {
 		return "No index was found to be invalid, missing, redundant or unused" + where + "."
 	}

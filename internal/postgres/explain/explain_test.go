@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -41,7 +42,7 @@ func connect(t *testing.T, s *pgtest.Server) *pgx.Conn {
 	if err != nil {
 		t.Fatal(err)
 	}
-	admin, err := pgsession.Open(t.Context(), pgsession.Superuser(0).For(cfg))
+	admin, err := pgsession.Open(t.Context(), pgsession.Superuser(13).For(cfg))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,6 +119,12 @@ func TestPlanningCanDoNoHarm(t *testing.T) {
 		if _, err := f.plan(t, "app", text); err == nil || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: %v", text, err)
 		}
+	}
+	for f.value(t, "SELECT count(*) FROM pg_stat_activity WHERE usename = '"+Role+"'") != "0" { // each reports its counters as it ends
+		time.Sleep(10 * time.Millisecond)
+	}
+	if got := f.value(t, "SELECT sum(xact_rollback) FROM pg_stat_database"); got != "0" {
+		t.Errorf("planning counts as %s failed transactions", got)
 	}
 	if _, err := f.plan(t, "app", `SELECT run('SELECT 1') FROM orders WHERE email = 'hunter2'`); err != nil {
 		t.Error(err)

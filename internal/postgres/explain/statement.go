@@ -58,15 +58,28 @@ func (s *Session) Plan(ctx context.Context, text string) (Plan, error) {
 	return plan, err
 }
 
+// undoSQL takes back a failure, and whatever a function has done. Unlike a ROLLBACK, it does not count as a failed transaction.
+const undoSQL = "ROLLBACK TO planning"
+
+func (s *Session) begin(ctx context.Context) error {
+	return s.conn.PgConn().Exec(ctx, "BEGIN READ ONLY; SAVEPOINT planning").Close()
+}
+
+// end closes the connection if it fails, so that no transaction stays open.
+func (s *Session) end(ctx context.Context) {
+	if err := s.conn.PgConn().Exec(ctx, undoSQL+"; COMMIT; DEALLOCATE ALL").Close(); err != nil {
+		_ = s.conn.Close(ctx)
+	}
+}
+
 func (s *Session) plan(ctx context.Context, text string) (Plan, error) {
 	conn := s.conn.PgConn()
-	count, err := prepare(ctx, conn, text)
-	if err != nil {
+	defer s.end(ctx)
+	if err := s.begin(ctx); err != nil {
 		return Plan{}, err
 	}
-	// The rollback undoes whatever a function has set.
-	defer func() { _, _ = conn.Exec(ctx, "ROLLBACK; DEALLOCATE ALL").ReadAll() }()
-	if _, err := conn.Exec(ctx, "BEGIN READ ONLY").ReadAll(); err != nil {
+	count, err := prepare(ctx, conn, text)
+	if err != nil {
 		return Plan{}, err
 	}
 	sql := "EXPLAIN (VERBOSE, FORMAT JSON) EXECUTE planned"
@@ -98,6 +111,9 @@ func prepare(ctx context.Context, conn *pgconn.PgConn, text string) (int, error)
 		}
 		number, oid := guessType(text, types, refusal)
 		if number == 0 {
+			return 0, err
+		}
+		if err := conn.Exec(ctx, undoSQL).Close(); err != nil {
 			return 0, err
 		}
 		types = append(types, make([]uint32, max(number-len(types), 0))...)

@@ -2,7 +2,6 @@ package explain
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -44,11 +43,14 @@ func (s *Session) Tables(ctx context.Context, steps []Node) ([]Table, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
-	_, _ = s.conn.Exec(ctx, "BEGIN; SET LOCAL search_path = pg_catalog") // after a failure, the query fails too
+	defer s.end(ctx)
+	if err := s.begin(ctx); err != nil {
+		return nil, err
+	}
+	_, _ = s.conn.Exec(ctx, "SET LOCAL search_path = pg_catalog") // after a failure, the query fails too
 	rows, _ := s.conn.Query(ctx, tablesSQL, pgx.QueryExecModeExec, schemas, names)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Table])
-	_, rollback := s.conn.Exec(ctx, "ROLLBACK")
-	if err := errors.Join(err, rollback); err != nil {
+	if err != nil {
 		return nil, fmt.Errorf("read the tables' statistics: %w", err)
 	}
 	return tables, nil

@@ -48,7 +48,7 @@ var parts = map[string]part{
 		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown BrokenArchiveIsShown RollbackIsTold UndoIsTold")},
 		{"the status page in a browser", in("node/statuspage", "PageKeepsSelectionAndFocus PageOfAYoungCluster PageWithAHistoryOfDays SnapshotZooms")},
 		{"the history", append(in("e2e/notify", "LastNightIsExplained ChangesLeadToTheRollback"), in("postgres/changes", "AccidentsOnEveryMajor/13 AccidentsOnEveryMajor/19")...)},
-		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing IndexesOfOtherMajors/13 IndexesOfOtherMajors/18")...)},
+		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing AdviceDoesNoHarm IndexesOfOtherMajors/13 IndexesOfOtherMajors/18")...)},
 		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
 		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
 		{"drivers", in("postgres/dsn", "Retry")},
@@ -163,6 +163,7 @@ var parts = map[string]part{
 		{"Patroni", in("lab/catalog", "Conformance/patroni-fast PatroniQuorum")},
 		{"the report", in("lab/report", "InBrowser")},
 		{"diagnose on every PostgreSQL version", in("measure/diagnose", "Majors RecorderOnEveryMajor")},
+		{"the causes of incidents", append(in("measure/history", "CausesOnARealServer"), in("postgres/explain", "PlansOfOtherMajors/13 PlansOfOtherMajors/18")...)},
 	}},
 
 	"chart": {parallel: 1, guards: []guard{
