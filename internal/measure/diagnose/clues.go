@@ -13,6 +13,8 @@ type Clues struct {
 	// OthersShare is the share of the CPU time that other programs took on a saturated host, and Others names the main ones.
 	OthersShare float64
 	Others      []string
+	// LoginRate counts those of clients in a second that did not stay.
+	LoginRate float64
 	// DiskShared says that other programs load the disk.
 	DiskShared bool
 }

@@ -25,6 +25,7 @@ type Evidence struct {
 	OwnQuery time.Duration // sum of what our queries took
 	OwnXacts int           // transactions of ours between Begin and End
 
+	UnusualLogins float64          // in a second; fewer are an ordinary day of a recording
 	OwnLogins     int              // of the recording process
 	OwnRollbacks  int              // our failed queries
 	SamplesDenied bool             // the server refuses the sampling query

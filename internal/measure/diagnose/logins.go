@@ -49,6 +49,10 @@ func (a *assessor) loginRate() {
 	}
 	n -= a.agentLogins()
 	rate := (n - stayed) / a.fullSpan()
+	a.d.Clues.LoginRate = max(rate, 0)
+	if a.e.Recorded && rate < min(a.e.UnusualLogins, loginStorm) {
+		return
+	}
 	if n-stayed < fewestLogins || rate < someLogins || rate < loginStorm && a.tps > requestTransactions*rate {
 		return
 	}
@@ -68,20 +72,17 @@ func (a *assessor) loginRate() {
 	a.report(h)
 }
 
-// agentLogins are those of holdfast's agent. From outside it they are estimated: it checks its server in new sessions of the database postgres.
+// agentLogins are those of holdfast's agent. It checks its server in new sessions of the database postgres, and counts those that it opens itself.
 func (a *assessor) agentLogins() float64 {
-	if a.e.Recorded {
-		return float64(a.e.OwnLogins)
-	}
 	slots, _ := a.e.latest("slots")
-	if a.e.Server.User != "holdfast" && !slices.ContainsFunc(slots, func(r Row) bool { return strings.HasPrefix(r.Text("slot_name"), "holdfast_") }) {
+	if !a.e.Recorded && a.e.Server.User != "holdfast" && !slices.ContainsFunc(slots, func(r Row) bool { return strings.HasPrefix(r.Text("slot_name"), "holdfast_") }) {
 		return 0
 	}
 	n, _ := a.e.delta("pg_stat_database", func(r Row) bool { return r.Text("datname") == "postgres" }, "sessions")
-	if _, sightings, _ := a.typical(func(x Activity) bool { return x.Database == "postgres" }); sightings == 0 {
-		return n
+	if _, sightings, _ := a.typical(func(x Activity) bool { return x.Database == "postgres" }); sightings > 0 {
+		n = min(n, usualAgentLogins*a.fullSpan())
 	}
-	return min(n, usualAgentLogins*a.fullSpan())
+	return max(n, float64(a.e.OwnLogins))
 }
 
 // mostLogins names the database with the most logins.

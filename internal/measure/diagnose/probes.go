@@ -67,7 +67,7 @@ func probes() []probe {
  FROM pg_catalog.pg_stat_activity WHERE pid <> pg_backend_pid() AND (backend_xmin IS NOT NULL OR backend_xid IS NOT NULL OR state LIKE 'idle in transaction%')
  ORDER BY xact_start, greatest(age(backend_xmin), age(backend_xid)) DESC LIMIT 50`},
 		{name: "tables", perDatabase: true, needs: []string{"pg_stat_user_tables"}, sql: `SELECT jsonb_build_object('table', t.schemaname || '.' || t.relname, 'dead', t.n_dead_tup, 'live', t.n_live_tup,
- 'last_autovacuum', t.last_autovacuum, 'autovacuums', t.autovacuum_count, 'vacuums', t.vacuum_count, 'xid_age', age(c.relfrozenxid), 'tuples', c.reltuples,
+ 'last_autovacuum', t.last_autovacuum, 'vacuumed_lately', t.last_autovacuum > now() - interval '3 min', 'autovacuums', t.autovacuum_count, 'vacuums', t.vacuum_count, 'xid_age', age(c.relfrozenxid), 'tuples', c.reltuples,
  'options', array_to_string(c.reloptions, ' '))::text
  FROM pg_catalog.pg_stat_user_tables t JOIN pg_catalog.pg_class c ON c.oid = t.relid ORDER BY t.n_dead_tup DESC NULLS LAST LIMIT 20`},
 		scanProbe, statisticsProbe,

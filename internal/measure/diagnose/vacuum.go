@@ -9,10 +9,11 @@ import (
 )
 
 // overdueTable describes a table with over three times the dead rows that should start autovacuum.
+// A busy queue has that many between two runs, so it leaves out one that was vacuumed lately.
 func (a *assessor) overdueTable(tables []Row) (name, text string) {
 	factor, base := a.number("autovacuum_vacuum_scale_factor", 0.2), a.number("autovacuum_vacuum_threshold", 50)
 	for _, r := range tables {
-		if dead, live := mustNum(r, "dead"), mustNum(r, "live"); postgres.VacuumOverdue(dead, live, base, factor) {
+		if dead, live := mustNum(r, "dead"), mustNum(r, "live"); postgres.VacuumOverdue(dead, live, base, factor) && mustNum(r, "vacuumed_lately") == 0 {
 			return r.Text("table"), fmt.Sprintf("%s has %s dead and %s live rows, over three times the autovacuum threshold", r.Text("table"), count(dead), count(live))
 		}
 	}

@@ -90,8 +90,11 @@ func (j *judge) blameStatement(s scene) *Incident {
 		return nil
 	}
 	c := j.culprit(*s.heavy, s.clues, s.base.From)
-	explainedOtherwise := s.moreTraffic() || s.clues.OthersShare >= 0.5 || c.slower
-	if c.risen && !(c.slower && s.verdictIs(ofCommits)) || s.verdictIs(ofOwnWork) && (!explainedOtherwise || c.rootCause() != nil && !s.moreTraffic() && !c.slower) {
+	cameOnTop := c.risen && (!c.slower || !s.verdictIs(ofCommits))
+	// One that was always heavy is to blame only if nothing else has changed, or its own fault is proven.
+	isUnchanged := !s.moreTraffic() && !c.slower
+	isToBlame := isUnchanged && (s.clues.OthersShare < 0.5 || c.rootCause() != nil)
+	if cameOnTop || s.verdictIs(ofOwnWork) && isToBlame {
 		return new(c.incident(s.base))
 	}
 	return nil

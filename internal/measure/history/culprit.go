@@ -174,10 +174,10 @@ func (c culprit) deadRows() *reason {
 		switch {
 		case mostlyDead && c.clues.Holder != nil:
 			return c.heldBack(t)
-		case mostlyDead:
+		case mostlyDead && !t.VacuumedLately:
 			return &reason{diagnose.CauseVacuumBehind, fmt.Sprintf("Vacuum has left %.0f dead rows in %s, beside %.0f live ones, and a statement has to pass them.", t.Dead, t, t.Rows),
 				"Run VACUUM on " + t.String() + ", and check that autovacuum is on for it."}
-		case t.Pages >= 10*manyPages && t.Rows > 0 && t.Rows < emptyPageRows*t.Pages && c.now.pages >= t.Pages/2 && c.now.rows < bulk:
+		case !mostlyDead && t.Pages >= 10*manyPages && t.Rows > 0 && t.Rows < emptyPageRows*t.Pages && c.now.pages >= t.Pages/2 && c.now.rows < bulk:
 			return &reason{CauseBloat, fmt.Sprintf("A statement reads all of %s, which is mostly empty: it has %.0f rows in %s.", t, t.Rows, units.Bytes(pageSize*t.Pages)),
 				"Rewrite " + t.String() + " with pg_repack, or with VACUUM FULL at a time when it may be locked."}
 		}

@@ -10,9 +10,9 @@ import (
 
 const (
 	// A statement is slower if its calls take slowerFactor times as long, and that adds slowerShare of a session.
-	// Half as long again suffices if it also does grownFactor times the work.
+	// grownFactor suffices if its work has grown by that too, and half as long again if it has begun to spill.
 	slowerFactor, grownFactor, slowerShare = 5, 3, 0.1
-	// A surge has surgeFactor times the usual calls of all statements, at least surgeRate a second, and most are of one.
+	// A surge has surgeFactor times the usual calls, or more traffic from one statement alone. It has at least surgeRate a second, and most are of one.
 	surgeFactor, surgeRate = 10, 500
 	// A statement is heavy if it has heavyShare of the time, the pages or the WAL, and keeps heavyLoad of a session busy or writes heavyWAL bytes a second.
 	heavyShare, heavyLoad, heavyWAL = 0.4, 0.2, 2 << 20
@@ -132,7 +132,8 @@ func (h *habits) departures(w diagnose.Window) (d departures) {
 		if isHeavy(s, all, seconds) && (d.heavy == nil || x.risen && !d.heavy.risen) {
 			d.heavy = &x
 		}
-		if h.all.seconds > 0 && d.rate >= max(surgeRate, surgeFactor*d.usualRate) && 2*s.Calls > all.Calls {
+		multiplied := d.rate >= surgeFactor*d.usualRate || x.risen && d.moreTraffic()
+		if h.all.seconds > 0 && multiplied && d.rate >= surgeRate && 2*s.Calls > all.Calls {
 			d.surge = &x
 		}
 	}
@@ -156,7 +157,8 @@ func (h *habits) compare(s, all Statement, w diagnose.Window, seconds float64) s
 	x := suspect{Statement: s, rate: s.Calls / seconds, usualRate: usual.tempo.rate(), now: workOf(s.Usage).times(1 / s.Calls)}
 	if usual.calls >= habitCalls {
 		x.usualMs, x.usual = usual.ms/usual.calls, usual.work.times(1/usual.calls)
-		enough := s.MeanMs() >= slowerFactor*x.usualMs || s.MeanMs() >= 1.5*x.usualMs && x.now.outgrows(x.usual)
+		enough := s.MeanMs() >= slowerFactor*x.usualMs || s.MeanMs() >= grownFactor*x.usualMs && x.now.outgrows(x.usual) ||
+			s.MeanMs() >= 1.5*x.usualMs && grew(x.usual.tempPages, x.now.tempPages)
 		x.slower = enough && x.addedS() >= slowerShare*seconds
 	}
 	others, usualOthers := (all.Calls-s.Calls)/seconds, h.all.rate()-x.usualRate

@@ -16,12 +16,12 @@ import (
 type judge struct {
 	member string
 
-	loads, latencies, rollbacks []float64           // of the last hour's windows
-	slow                        []diagnose.Evidence // the last windows, while they were slow
-	habits                      habits
-	plans                       plans
-	failingSince                time.Time // the first of the last windows with many rollbacks, or zero
-	scanned                     []string  // of the last window
+	loads, latencies, logins, rollbacks []float64           // of the last hour's windows
+	slow                                []diagnose.Evidence // the last windows, while they were slow
+	habits                              habits
+	plans                               plans
+	failingSince                        time.Time // the first of the last windows with many rollbacks, or zero
+	scanned                             []string  // of the last window
 }
 
 const (
@@ -67,7 +67,14 @@ func (j *judge) period(w diagnose.Window) Period {
 	if len(e.Samples) == 0 {
 		return p
 	}
+	e.UnusualLogins = math.Inf(1)
+	if len(j.logins) >= 2*joinedWindows {
+		e.UnusualLogins = unusualFactor * stats.Quantile(j.logins, 0.5)
+	}
 	d, load := diagnose.Assess(e), e.Load()
+	if load.Peak > 0 {
+		remember(&j.logins, d.Clues.LoginRate, unusualFactor)
+	}
 	p.Points = []Point{point(p.Span, e, d, load)}
 	if d.Server.Role == "primary" {
 		p.Recorded = []Span{p.Span}
@@ -180,6 +187,8 @@ func (j *judge) isSlow(d diagnose.Diagnosis, load diagnose.Load) bool {
 	sessions := load.Active() + load.InTransaction
 	unusualLoad := remember(&j.loads, sessions, unusualFactor)
 	// More sessions alone are the morning's traffic, as long as each transaction is as fast as before.
+	const crowdedFactor = 1.5
+	crowded := d.Clues.OthersShare >= 0.5 && len(d.Clues.Others) > 0 && len(j.latencies) > 0 && valueOf(d.ServerMs) > crowdedFactor*stats.Quantile(j.latencies, 0.25)
 	unusualLatency := d.ServerMs != nil && remember(&j.latencies, *d.ServerMs, unusualLatencyFactor)
 	v := latencyVerdict(d)
 	switch {
@@ -187,7 +196,7 @@ func (j *judge) isSlow(d diagnose.Diagnosis, load diagnose.Load) bool {
 		return false
 	case slices.Contains(backlogs, v.Cause) && d.Server.Role == "primary":
 		return true
-	case unusualLatency && d.Clues.OthersShare >= 0.5 && valueOf(d.Rates.TPS) >= 1:
+	case crowded && valueOf(d.Rates.TPS) >= 1:
 		return true
 	case sessions < leastLoad || v.Cause == diagnose.CauseUnknown && len(d.Breakdown) == 0:
 		return false

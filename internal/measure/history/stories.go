@@ -119,6 +119,10 @@ func (i Incident) explains(e Incident) bool {
 	case e.depth() <= loaded:
 		// A few windows of another symptom are chance.
 		return prevails || i.Cost >= 3*e.Cost
+	case e.Cause == diagnose.CauseConnections && e.lurks(): // a leak outlasts the story
+		return e.Length() <= i.Length()
+	case e.Cause == diagnose.CauseVacuumBehind && i.Acute && i.Stalls: // its transaction has kept the dead rows
+		return i.Cost >= e.Cost
 	case e.isQueue():
 		return i.depth() >= waiting && (e.Cause != diagnose.CauseRowLocks || i.Cause == diagnose.CauseDeadlocks || i.depth() >= named && i.Cost >= e.Cost)
 	case e.Cause == diagnose.CauseRollbacks:

@@ -1,6 +1,9 @@
 package history
 
 import (
+	"compress/gzip"
+	"encoding/json"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -101,5 +104,31 @@ func TestAnEndedIncidentIsPast(t *testing.T) {
 		if got := p.Incidents[0]; strings.Contains(got.Text, "held") != isPast || strings.Contains(got.Advice, "terminate") == isPast {
 			t.Errorf("after %v: %s %s", after, got.Text, got.Advice)
 		}
+	}
+}
+
+// The file has the windows' incidents of faults that were staged on a local cluster. Its causes are model-labelled.
+func TestRecordedStories(t *testing.T) {
+	file, err := os.Open("testdata/recorded.jsonl.gz")
+	check(t, err)
+	defer func() { _ = file.Close() }()
+	zip, err := gzip.NewReader(file)
+	check(t, err)
+	count := 0
+	for lines := json.NewDecoder(zip); lines.More(); count++ {
+		var recorded struct {
+			Story, Cause string
+			Period       Period
+		}
+		check(t, lines.Decode(&recorded))
+		got := Merge(Request{recorded.Period.Span}, recorded.Period).Incidents
+		first := append(got, Incident{})[0]
+		repeats := slices.ContainsFunc(got[min(1, len(got)):], func(i Incident) bool { return i.Cause == first.Cause })
+		if first.Cause != recorded.Cause || repeats {
+			t.Errorf("%s: want one incident of %q first, got %s", recorded.Story, recorded.Cause, describe(got...))
+		}
+	}
+	if count < 45 {
+		t.Errorf("the file has only %d stories", count)
 	}
 }

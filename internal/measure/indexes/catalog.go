@@ -1,6 +1,7 @@
 package indexes
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -52,6 +53,7 @@ type index struct {
 	Bytes       int64
 	Valid, Live bool
 	Unique      bool
+	NullsEqual  bool // NULLS NOT DISTINCT
 	// Needed means that it enforces something, or is a replica identity or the order of CLUSTER.
 	Needed      bool
 	Partitioned bool
@@ -242,14 +244,26 @@ func (c *catalog) invalidFinding(t *table, i *index) Finding {
 	f := c.finding(Invalid, t, i, useless+"A concurrent build or drop has failed or was interrupted, as by a switchover.")
 	f.SQL = []string{"REINDEX INDEX CONCURRENTLY " + i.Name + ";"}
 	if i.Unique {
-		var keys []string
-		for _, k := range i.Keys {
-			keys = append(keys, k.Column)
-		}
-		f.Evidence += fmt.Sprintf(" First remove any duplicates, or the rebuild fails too: SELECT %[1]s, count(*) FROM %[2]s GROUP BY %[1]s HAVING count(*) > 1 finds them.",
-			strings.Join(keys, ", "), t.Name)
+		f.Evidence += " If the table has duplicates, the rebuild fails too. The first statement lists them."
+		f.SQL = append([]string{t.duplicatesSQL(i)}, f.SQL...)
 	}
 	return f
+}
+
+// duplicatesSQL lists the keys that a unique index would refuse, and no others.
+func (t *table) duplicatesSQL(i *index) string {
+	var keys, conditions []string
+	for _, k := range i.Keys {
+		keys = append(keys, k.Column)
+		if !i.NullsEqual {
+			conditions = append(conditions, "("+k.Column+") IS NOT NULL")
+		}
+	}
+	if i.Predicate != "" {
+		conditions = append(conditions, i.Predicate)
+	}
+	return fmt.Sprintf("SELECT %[1]s, count(*) FROM %[2]s WHERE %[3]s GROUP BY %[1]s HAVING count(*) > 1;",
+		strings.Join(keys, ", "), t.Name, cmp.Or(strings.Join(conditions, " AND "), "true"))
 }
 
 // createSQL builds a partitioned table's index on each partition first. The last statement then only attaches those.

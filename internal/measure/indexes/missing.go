@@ -75,6 +75,7 @@ type indexKey struct {
 	column
 	function   string
 	descending bool
+	ranged     bool // it is read in its order
 	hashed     bool // it is compared only for equality, and may be too long for a B-tree
 }
 

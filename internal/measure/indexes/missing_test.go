@@ -130,20 +130,36 @@ func TestAdviceDoesNoHarm(t *testing.T) {
 	f.run(`CREATE TABLE messages AS SELECT i / 200 AS room, i AS sent, md5(i::text) AS link, repeat(md5(i::text), 4) AS body, i % 9000 = 0 AS pinned FROM generate_series(1, 120000) i`,
 		"CREATE INDEX narrow ON messages (room); CREATE INDEX wide ON messages (room, body)", "VACUUM ANALYZE")
 	c := f.connect()
-	for _, sql := range []string{"SELECT * FROM messages WHERE link = md5('%d')", "SELECT %d, * FROM messages ORDER BY sent DESC LIMIT 10", "SELECT %d, * FROM messages WHERE pinned"} {
+	for _, sql := range []string{"SELECT * FROM messages WHERE link = md5('%d')", "SELECT %d, * FROM messages ORDER BY sent DESC LIMIT 10",
+		"SELECT %d, * FROM messages WHERE sent > 119990", "SELECT %d, * FROM messages WHERE pinned"} {
 		f.fastest(c, sql)
 	}
 	r := Combine(time.Now(), f.survey())
 	if got := slices.Concat(subjects(r, Missing), subjects(r, Redundant)); !slices.Equal(got, []string{"messages (link)"}) {
 		t.Errorf("the advice is about %q", got)
 	}
-	if text := strings.Join(r.Unchecked, " "); !strings.Contains(text, noCertainIndex) || !strings.Contains(text, "WHERE pinned") {
+	if text := strings.Join(r.Unchecked, " "); !strings.Contains(text, noCertainIndex) || !strings.Contains(text, "WHERE pinned") || !strings.Contains(text, "ORDER BY sent") {
 		t.Errorf("the report does not name the scan without advice: %q", text)
 	}
 	for _, finding := range r.Findings {
 		f.run(finding.SQL...)
 	}
 	f.run("INSERT INTO messages (link) SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i")
+}
+
+func TestOnlyRealDuplicatesAreListed(t *testing.T) {
+	t.Parallel()
+	f := start(t, pgtest.BinDir(t))
+	f.run("CREATE TABLE accounts (email text, deleted bool); INSERT INTO accounts VALUES (NULL, false), (NULL, false), ('a', true), ('a', false), ('b', false), ('b', false)")
+	c := f.connect()
+	if _, err := c.Exec(t.Context(), "CREATE UNIQUE INDEX CONCURRENTLY ON accounts (lower(email)) WHERE NOT deleted"); err == nil {
+		t.Fatal("the table has no duplicates")
+	}
+	var listed string
+	f.must(c.QueryRow(t.Context(), "SELECT string_agg(d::text, ' ') FROM ("+strings.TrimSuffix(f.survey().Findings[0].SQL[0], ";")+") d").Scan(&listed))
+	if listed != "(b,2)" {
+		t.Errorf("the duplicates are %s", listed)
+	}
 }
 
 func TestASkippedDatabaseIsNoAllClear(t *testing.T) {

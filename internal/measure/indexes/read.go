@@ -88,8 +88,8 @@ const indexesSQL = `SELECT indexrelid::int8 AS oid, indrelid::int8 AS table, for
    (SELECT attoptions FROM pg_attribute WHERE attrelid = indexrelid AND attnum = k + 1))) ORDER BY k) FROM generate_series(0, indnkeyatts - 1) k) AS keys,
  ARRAY(SELECT pg_get_indexdef(indexrelid, k, false) FROM generate_series(indnkeyatts + 1, indnatts) k) AS included,
  pg_get_expr(indpred, indrelid) AS predicate, pg_relation_size(indexrelid) AS bytes, indisvalid AS valid, indislive AS live, indisunique AS unique,
- indisunique OR indisexclusion OR indisreplident OR indisclustered AS needed
-FROM pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_am a ON a.oid = relam
+ CASE WHEN NOT indisvalid THEN to_jsonb(x) -> 'indnullsnotdistinct' END AS nullsequal, indisunique OR indisexclusion OR indisreplident OR indisclustered AS needed
+FROM pg_index x JOIN pg_class c ON c.oid = indexrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_am a ON a.oid = relam
 WHERE indexrelid >= ` + firstUserOID + ` AND CASE WHEN relpersistence <> 't' THEN pg_relation_size(indexrelid) IS NOT NULL END ORDER BY 3`
 
 func readCatalog(ctx context.Context, c *pgx.Conn, database string) (*catalog, error) {

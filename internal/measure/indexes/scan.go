@@ -134,10 +134,11 @@ func (s scan) few(rows float64) bool {
 	return rows <= matchesPerPage*min(s.Pages, s.table.pages())
 }
 
-// looksForFew reports whether the statement passes a whole table, and its filter keeps few rows.
+// looksForFew reports whether the statement passes a whole table, and its filter or its LIMIT keeps few rows.
 func (s scan) looksForFew() bool {
 	sums := slices.ContainsFunc(s.above, func(n explain.Node) bool { return n.Type == "Aggregate" })
-	return s.isOnePass() && s.dominates() && s.few(s.Rows) && len(s.step.Filter) > 0 && !sums
+	limits := len(s.above) > 0 && s.above[0].Type == "Limit"
+	return s.isOnePass() && s.dominates() && s.few(s.Rows) && (len(s.step.Filter) > 0 || limits) && !sums
 }
 
 // forScan advises the smallest index that is certain to replace a scan.
@@ -159,6 +160,9 @@ func (c *catalog) forScan(s scan) (Finding, bool) {
 			expressions = append(expressions, k.expression())
 		}
 		if s.table.hasIndex(expressions...) { // the planner has a reason not to use it
+			break
+		}
+		if k := keys[0]; k.Ordered && k.ranged && s.table.hasOrderedLookup() {
 			break
 		}
 		f := c.missing(s.table, keys, s.evidence())
@@ -228,6 +232,7 @@ func (s scan) byWholeFilter() []indexKey {
 			k.Share = k.Nulls
 			equal = append(equal, k)
 		case slices.Contains([]string{"<", "<=", ">", ">="}, c.Operator):
+			k.ranged = true
 			ranged = append(ranged, k)
 		default:
 			return nil
@@ -272,9 +277,10 @@ func (s scan) byOrder() (keys []indexKey) {
 	order := s.above[sorting].SortKeys
 	for _, by := range order {
 		k, usable := s.key(by.Name, "")
-		if !usable || len(s.step.Filter) == 0 && k.Ordered && s.table.hasOrderedLookup() {
+		if !usable {
 			return nil
 		}
+		k.ranged = true
 		k.descending = by.Descending != order[0].Descending // an index is read in either direction
 		keys = append(keys, k)
 	}

@@ -14,6 +14,8 @@ type Table struct {
 	Pages        float64
 	// Rows is the larger of the planner's and the statistics' estimate. Changed counts the rows since the last ANALYZE.
 	Rows, Dead, Changed float64
+	// VacuumedLately says that autovacuum comes about as often as it can.
+	VacuumedLately bool
 	// Indexed has the first column of each valid index without a predicate.
 	Indexed []string
 	// Referenced has the foreign keys to it whose tables are large and lack an index for them, as in CREATE INDEX. The largest is first.
@@ -23,7 +25,7 @@ type Table struct {
 func (t Table) String() string { return t.Schema + "." + t.Name }
 
 const tablesSQL = `SELECT nspname::text, relname::text, (pg_relation_size(c.oid) / 8192)::float8, greatest(reltuples, pg_stat_get_live_tuples(c.oid))::float8,
- pg_stat_get_dead_tuples(c.oid)::float8, pg_stat_get_mod_since_analyze(c.oid)::float8,
+ pg_stat_get_dead_tuples(c.oid)::float8, pg_stat_get_mod_since_analyze(c.oid)::float8, (pg_stat_get_last_autovacuum_time(c.oid) > now() - interval '3 min') IS TRUE,
  ARRAY(SELECT attname::text FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0]) WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL),
  ARRAY(SELECT format('%s (%s)', conrelid::regclass, (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey)))
   FROM pg_constraint JOIN pg_class r ON r.oid = conrelid WHERE contype = 'f' AND confrelid = c.oid AND r.relkind = 'r' AND greatest(r.relpages, pg_stat_get_live_tuples(r.oid) / 100) >= 100
