@@ -111,11 +111,13 @@ func (i Incident) explains(e Incident) bool {
 		ofDeadRows := e.depth() == vague || slices.Contains(ofOwnWork, e.Cause) || e.isQueue()
 		return e.Cause == diagnose.CauseVacuumBehind && !e.Changed || i.Changed && ofDeadRows && e.depth() < rooted
 	case i.lurks():
-		return false
+		return i.Cause == diagnose.CauseRollbacks && e.Cause == diagnose.CauseLogins // clients connect again after an error
 	case slices.Contains(stoppers, i.Cause):
 		return e.depth() <= loaded || e.isQueue() || slices.Contains([]string{diagnose.CauseRowLocks, diagnose.CauseLongStatement, diagnose.CauseLag}, e.Cause)
 	case i.Cause == diagnose.CauseConnections && !i.isQueue():
 		return e.depth() <= saturated || e.Cause == diagnose.CauseRollbacks
+	case i.Cause == diagnose.CauseLogins && (e.Cause == diagnose.CauseReplication || e.Cause == diagnose.CauseRollbacks):
+		return false
 	case e.depth() <= loaded:
 		// A few windows of another symptom are chance.
 		return prevails || i.Cost >= 3*e.Cost
@@ -199,7 +201,7 @@ func (i *Incident) absorb(e Incident) {
 	}
 	// One that is about the same thing, or too short to matter, adds nothing to read.
 	sameThing := e.Changed && i.sharesStatement(e) || i.sharesSession(e) && e.depth() >= named
-	if !sameThing && e.depth() > vague && e.depth() != loaded || e.Victim && !sameThing {
+	if !sameThing && !e.isBlip() && (e.Victim || e.depth() > vague && e.depth() != loaded) {
 		i.addEffects(effectOf(e))
 	}
 	i.addEffects(e.Effects...)
@@ -226,6 +228,9 @@ func stories(incidents []Incident) []Incident {
 // isBlip reports whether it is one window of a symptom in which few sessions waited, as on any day.
 func (i Incident) isBlip() bool {
 	const fewSessions = 3
+	if i.Cause == diagnose.CauseConnections && i.lurks() { // a pool that starts grows like a leak, but not for long
+		return i.Length() < time.Minute
+	}
 	isSymptom := i.depth() <= loaded || i.Cause == diagnose.CauseRowLocks && !i.Acute
 	return isSymptom && !i.Changed && i.Length() <= diagnose.WindowLength+time.Second && i.Cost < fewSessions*diagnose.WindowLength.Seconds()
 }

@@ -47,6 +47,8 @@ func TestStories(t *testing.T) {
 			during(100, 120, diagnose.CauseLongStatement, 80, diagnose.Session{PID: 8, Statement: "SELECT f()"}).acute(true)},
 		"connection limit (); missing index ()": {
 			during(0, 60, CauseMissingIndex, 100, queue).ofStatement(), during(0, 60, diagnose.CauseConnections, 200, diagnose.Session{PID: 9, State: "idle"}).acute(true)},
+		"rollbacks (connection per request)": {during(0, 60, diagnose.CauseRollbacks, 70), during(0, 60, diagnose.CauseLogins, 100).acute(true),
+			during(500, 530, diagnose.CauseConnections, 6).acute(false)},
 		"bulk write (replication lag)":      {during(0, 60, CauseBulkWrite, 100, queue).ofStatement(), during(30, 300, diagnose.CauseLag, 54).acute(false)},
 		"plan change (); cpu saturation ()": {during(0, 60, CausePlanChange, 100, queue).ofStatement(), during(600, 660, diagnose.CauseCPU, 90, sampled)},
 	} {
@@ -67,7 +69,7 @@ func TestStories(t *testing.T) {
 
 func TestStoriesLoseNoCostAndNoDanger(t *testing.T) {
 	dangers := []string{diagnose.CauseWraparound, diagnose.CauseDiskSpace, diagnose.CauseArchiver, diagnose.CauseSlot}
-	causes := slices.Concat(dangers, writers, aftermath, stoppers, ofLocks, ofOwnWork, []string{CauseLoad, CauseMissingIndex, diagnose.CauseConnections})
+	causes := slices.Concat(dangers, writers, aftermath, stoppers, ofLocks, ofOwnWork, []string{CauseLoad, CauseMissingIndex, diagnose.CauseLogins})
 	rapid.Check(t, func(t *rapid.T) {
 		var incidents []Incident
 		var cost float64

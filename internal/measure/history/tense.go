@@ -9,7 +9,7 @@ import (
 
 // pastTense turns the findings of diagnose, which are about the present, into those of an earlier time.
 var pastTense = strings.NewReplacer(
-	" holds a lock that blocks ", " held a lock that blocked ", " has been ", " had been ", " have been ", " had been ", ") blocks ", ") blocked ",
+	" may have been ", " may have been ", " holds a lock that blocks ", " held a lock that blocked ", " has been ", " had been ", " have been ", " had been ", ") blocks ", ") blocked ",
 	" prevents ", " prevented ", " also keeps ", " also kept ", " holds vacuum ", " held vacuum ", " has to pass ", " had to pass ",
 	"Logins are about to be refused", "Logins were refused, or about to be", "Logins are ", "Logins were ", "lients hold ", "lients held ", ", and hold ", ", and then held ", " now.", ".", "Clients connect ", "Clients connected ",
 	"Connections grow ", "Connections grew ", " will be refused", " would have been refused", "CPUs are ", "CPUs were ", "pressure is ", "pressure was ",
