@@ -31,7 +31,8 @@ type Change struct {
 	Kind     ObjectKind // one of the constants, or policy, constraint, foreign key or view
 	Database string     // "" for a setting of the server
 	Name     string
-	Table    string    // with its schema; "" for a function or a setting
+	Table    string // with its schema; "" for a function or a setting
+	Added    bool
 	Gone     bool      // it was dropped, or is an index that has become invalid
 	Text     string    // a clause in the past tense
 	Since    time.Time // the earlier reading
@@ -159,7 +160,8 @@ func readObjects(ctx context.Context, s *session, sql string) (read schema, comp
 
 func compareObjects(database string, since time.Time, before, now map[objectID]object) (changes []Change) {
 	add := func(o object, gone bool, text string) {
-		changes = append(changes, Change{o.Kind, database, o.Name, o.Table, gone, text, since})
+		_, existed := before[o.objectID]
+		changes = append(changes, Change{o.Kind, database, o.Name, o.Table, !existed, gone, text, since})
 	}
 	for id, o := range now {
 		old, existed := before[id]

@@ -17,8 +17,9 @@ type visitor struct {
 
 	// Of the last visit, which may be some windows ago.
 	database string
+	at       time.Time
 	scans    []Row
-	scanned  []string
+	scanned  []string // nil after a window without a visit
 }
 
 const (
@@ -30,7 +31,7 @@ const (
 // visit adds the views to the window's last snapshot, and returns what has changed in the schema. A failure loses only those.
 func (v *visitor) visit(ctx context.Context, c *collector, connect func(context.Context, string) (*pgx.Conn, error), known *schemas) []Change {
 	before, database := v.last, c.ev.busiestDatabase()
-	v.last = ""
+	v.last, v.scanned = "", nil
 	if database == "" || !v.due() {
 		return nil
 	}
@@ -48,11 +49,10 @@ func (v *visitor) visit(ctx context.Context, c *collector, connect func(context.
 		return nil
 	}
 	maps.Copy(c.ev.End.Views, tables.Views)
-	v.scanned = nil
-	if v.database == database {
+	if v.database == database && time.Since(v.at) < time.Minute {
 		v.scanned = scannedSince(v.scans, tables.Views[scanProbe.name])
 	}
-	v.last, v.database, v.scans = database, database, tables.Views[scanProbe.name]
+	v.last, v.database, v.at, v.scans = database, database, time.Now(), tables.Views[scanProbe.name]
 	if before == database {
 		c.ev.Server.Database = database
 	} else {

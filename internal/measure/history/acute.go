@@ -11,17 +11,28 @@ import (
 	"github.com/holdfast-db/holdfast/internal/measure/diagnose"
 )
 
-// withPlan adds what is known of a long statement, which has no totals until it ends.
+// withPlan adds what is known of a long statement, or of one at the head of a lock queue. Those have no totals until they end.
 func (j *judge) withPlan(i Incident) Incident {
-	if i.Cause != diagnose.CauseLongStatement || len(i.Sessions) == 0 {
+	if len(i.Sessions) == 0 {
 		return i
 	}
-	if wait := i.Sessions[0].Wait; wait != "" && !isAtWork(wait) {
-		i.Victim = strings.HasPrefix(wait, "Lock:") || wait == "IPC:SyncRep"
+	head := i.Sessions[0]
+	holdsLocks := i.Cause == diagnose.CauseRowLocks && head.State == "active" && !i.passesOn()
+	if i.Cause != diagnose.CauseLongStatement && !holdsLocks {
 		return i
 	}
-	s := Statement{Usage: diagnose.Usage{Text: i.Sessions[0].Key(), Database: i.Sessions[0].Database}}
+	if wait := head.Wait; wait != "" && !isAtWork(wait) {
+		i.Victim = !holdsLocks && (strings.HasPrefix(wait, "Lock:") || wait == "IPC:SyncRep")
+		return i
+	}
+	s := Statement{Usage: diagnose.Usage{Text: head.Key(), Database: head.Database}}
 	c := j.culprit(suspect{Statement: s}, diagnose.Clues{}, i.From)
+	if holdsLocks {
+		if r := c.uncheckedKey(); r != nil {
+			i.Text, i.Advice = i.Text+" "+r.text, r.advice
+		}
+		return i
+	}
 	i.Plan, i.JustBefore = c.plan.shown(), c.justBefore(false)
 	if c.plan != nil && c.plan.replacedAt.After(i.From) && !c.isAfterOnset(c.plan.replacedSince) {
 		i.Plan = new(c.plan.replaced)

@@ -104,7 +104,7 @@ func (c culprit) justBefore(withAnalyze bool) []Change {
 		if x.Kind == diagnose.Statistics {
 			return !withAnalyze
 		}
-		return x.at.Before(c.onset.Add(-time.Minute)) && !x.Gone
+		return x.at.Before(c.onset.Add(-time.Minute)) && (!x.Gone || x.Kind != diagnose.Index)
 	}))
 }
 
@@ -240,14 +240,21 @@ func (c culprit) schemaChange() *reason {
 	for _, x := range c.changes {
 		switch {
 		case x.at.Before(earliest) || x.Kind == diagnose.Statistics:
+		case x.Kind == diagnose.Setting && !c.followsSetting(x):
 		case x.Kind == diagnose.Setting:
-			return &reason{CauseSettingChange, "A statement became slower after " + x.Text + ".", "Take that change back, or make it only for the sessions that need it."}
+			return &reason{CauseSettingChange, "A statement became slower after " + x.Text + ".", "Run the statement with EXPLAIN under the old and the new value. If the old one is faster, make the change only for the sessions that need it."}
 		default:
 			return &reason{CauseSchemaChange, "A statement became slower after " + x.Text + ".",
 				"Review that change. Run the statement with EXPLAIN (ANALYZE, BUFFERS) in a transaction that you roll back, which also times its triggers."}
 		}
 	}
 	return nil
+}
+
+// followsSetting reports whether a setting can be the cause. Without a new plan or a spill, only its time speaks for it.
+func (c culprit) followsSetting(x change) bool {
+	spills := grew(c.usual.tempPages, c.now.tempPages)
+	return c.planChanged() || spills || !x.at.Before(c.onset.Add(-diagnose.WindowLength))
 }
 
 // staleStatistics finds a table that has changed so much that the planner cannot know it.
@@ -369,7 +376,7 @@ func (c culprit) hiddenScan() *reason {
 		return r
 	}
 	table := c.scanned[0]
-	if slices.ContainsFunc(c.tables(), func(t explain.Table) bool { return t.String() == table || c.readsAll(t) }) {
+	if slices.ContainsFunc(c.tables(), func(t explain.Table) bool { return t.String() == table && c.scanOf(t) != nil || c.readsAll(t) }) {
 		return nil
 	}
 	return &reason{CauseMissingIndex, "A function or a trigger of a statement reads all of " + table + ".", "Add an index on the columns by which that function reads " + table + "."}

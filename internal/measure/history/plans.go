@@ -154,8 +154,8 @@ func (ps *plans) concerning(text, database string, since time.Time) (found []cha
 	for _, c := range slices.Backward(ps.changes) {
 		_, table, _ := strings.Cut(c.Table, ".")
 		inPlan := slices.ContainsFunc(tables, func(t explain.Table) bool { return t.String() == c.Table })
-		// A write can call any function through a trigger.
-		mayCall := c.Kind == diagnose.Function && (slices.Contains(names, strings.ToLower(c.Name)) || len(names) > 0 && names[0] != "select")
+		// A write can call any function through a trigger. A new function needs a new trigger for that.
+		mayCall := c.Kind == diagnose.Function && (slices.Contains(names, strings.ToLower(c.Name)) || !c.Added && len(names) > 0 && names[0] != "select")
 		concerns := c.Kind == diagnose.Setting || mayCall || inPlan || table != "" && slices.Contains(names, strings.ToLower(table))
 		superseded := slices.ContainsFunc(found, func(later change) bool { return later.Kind == c.Kind && later.Name == c.Name && later.Table == c.Table })
 		if concerns && !superseded && (c.Database == database || c.Database == "") && !c.at.Before(since) {

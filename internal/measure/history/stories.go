@@ -231,7 +231,7 @@ func (i Incident) isBlip() bool {
 	if i.Cause == diagnose.CauseConnections && i.lurks() { // a pool that starts grows like a leak, but not for long
 		return i.Length() < time.Minute
 	}
-	isSymptom := i.depth() <= loaded || i.Cause == diagnose.CauseRowLocks && !i.Acute
+	isSymptom := i.depth() <= loaded || i.Cause == diagnose.CauseLogins || i.Cause == diagnose.CauseRowLocks && !i.Acute
 	return isSymptom && !i.Changed && i.Length() <= diagnose.WindowLength+time.Second && i.Cost < fewSessions*diagnose.WindowLength.Seconds()
 }
 
