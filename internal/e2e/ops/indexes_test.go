@@ -57,7 +57,7 @@ func TestIndexesOfACluster(t *testing.T) {
 		return err
 	})
 	awaitFindings(c, next, "missing public.t (e)", "unused public.idle")
-	if text := next.MustRun("indexes"); strings.Contains(text, "hunter2") || strings.Contains(text, "DROP") || !strings.Contains(text, "CREATE INDEX CONCURRENTLY ON public.t (e);") {
+	if text := next.MustRun("indexes"); strings.Contains(text, "hunter2") || strings.Contains(text, "DROP") || !strings.Contains(text, "CREATE INDEX CONCURRENTLY ON public.t USING hash (e);") {
 		t.Errorf("indexes prints:\n%s", text)
 	}
 
