@@ -41,7 +41,9 @@ var poolStatement = regexp.MustCompile(`^SELECT (?:\(SELECT )?pg_catalog\.(?:set
 	`|^SELECT oid FROM pg_catalog\.pg_database |^WITH (?:own|builtin|functions) AS \(SELECT .{0,40}(?:pg_catalog\.|proname)|pg_catalog\.pg_listening_channels\(\)`)
 
 // IsPoolStatement reports whether a text is that of the pool's own work, which is no application's.
-func IsPoolStatement(text string) bool { return poolStatement.MatchString(text) }
+func IsPoolStatement(text string) bool {
+	return strings.Contains(text, "pg_catalog.") && poolStatement.MatchString(text) // the first test is far cheaper
+}
 
 // UsageText returns a statement without values and comments, as Usage has it.
 func UsageText(sql string) string { return canonicalText(displayText(sql)) }
