@@ -205,7 +205,7 @@ func (b rollbackCmd) prepare(ctx context.Context, name string) (q api.RollbackRe
 	case err != nil:
 		return q, plan, err
 	}
-	q = api.RollbackRequest{Op: api.RollbackPreview, Location: q.Location, Copy: members[0].Copy.Incarnation, Typed: b.typed, OldValues: b.oldValues}
+	q = api.RollbackRequest{Op: api.RollbackPreview, Location: q.Location, Copy: members[0].Copy.Incarnation, Typed: b.typed, OldValues: b.oldValues, AgeIdentity: q.AgeIdentity}
 	shown, err := b.Ask(ctx, q)
 	q.Op, q.Since = api.RollbackStart, shown.Since
 	return q, newRollbackPlan(q.Location, members, shown.Preview), err

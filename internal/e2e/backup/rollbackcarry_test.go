@@ -37,15 +37,17 @@ func TestRollbackCarriesLoginsAndSequences(t *testing.T) {
 		primary.Exec("postgres", "CREATE ROLE "+role+" LOGIN PASSWORD 'old'")
 	}
 	primary.Exec(clustertest.AppUser, "SET search_path = public", "CREATE SEQUENCE up", "CREATE SEQUENCE down INCREMENT -1", "CREATE SEQUENCE renamed",
-		"CREATE SEQUENCE dropped", "CREATE SEQUENCE small AS smallint", "SELECT nextval('up')")
+		"CREATE SEQUENCE dropped", "CREATE SEQUENCE small AS smallint", "SELECT nextval('up')", "CREATE SEQUENCE reset INCREMENT -1",
+		"CREATE TABLE emptied (id serial)", "CREATE SEQUENCE cycles CYCLE")
 	target := c.deleteOrders()
 	primary.Exec("postgres", "ALTER ROLE web PASSWORD 'new'", "DROP ROLE leaver", "ALTER ROLE locked NOLOGIN", "ALTER ROLE expired VALID UNTIL '2001-01-01'")
 	var rotation struct{ Login, Password string }
 	c.must(json.Unmarshal([]byte(primary.MustRun("role", "rotate", "rotated", "--json")), &rotation))
 	primary.MustRun("role", "rotate", "rotated", "--finish")
 	primary.Exec(clustertest.AppUser, "SET search_path = public", "SELECT setval('up', 41), setval('down', -41), setval('renamed', 41)", `ALTER SEQUENCE renamed RENAME TO "New name"`,
-		"DROP SEQUENCE dropped", "ALTER SEQUENCE small AS bigint", "SELECT setval('small', 100000)")
-	const notCarried = "[app.public.dropped (dropped since) app.public.small (100000 is beyond its restored bounds)]"
+		"SELECT nextval('dropped') FROM generate_series(1, 40)", "DROP SEQUENCE dropped, cycles", "SELECT setval('reset', -41)", "SELECT setval('reset', -2)",
+		"INSERT INTO emptied SELECT FROM generate_series(1, 40)", "TRUNCATE emptied RESTART IDENTITY", "ALTER SEQUENCE small AS bigint", "SELECT setval('small', 100000)")
+	const notCarried = "[app.public.cycles (dropped since) app.public.small (100000 is beyond its restored bounds)]"
 	wantNext := func(want string, sequences ...string) {
 		t.Helper()
 		query := "SELECT string_agg(nextval('public.' || s)::text, ' ') FROM unnest('{" + strings.Join(sequences, ",") + "}'::text[]) s"
@@ -61,6 +63,7 @@ func TestRollbackCarriesLoginsAndSequences(t *testing.T) {
 	c.wantLogin("web", "new", "web")
 	c.wantLogin(rotation.Login, rotation.Password, "rotated")
 	wantNext("42 -42 42 1", "up", "down", "renamed", "small")
+	wantNext("67 67 -42", "dropped", "emptied_id_seq", "reset") // the WAL is 32 values ahead
 	shown := done.Changes
 	got := fmt.Sprint(shown.LoginsCarried, shown.LoginsDisabled, shown.RolesRemoved, shown.PasswordsReverted, shown.RightsReverted, shown.SequencesNotCarried, done.NotCarried)
 	if want := "[expired locked rotated web rotated_2] [leaver] [] [] [] " + notCarried + " " + notCarried; got != want {

@@ -285,9 +285,11 @@ func TestDatabaseRestore(t *testing.T) {
 		return f.sql("postgres", `SELECT (datdba, encoding, datcollate, to_jsonb(d) -> 'daticulocale', to_jsonb(d) -> 'datlocale', datconnlimit, ARRAY(SELECT unnest(datacl)::text ORDER BY 1), shobj_description(oid, 'pg_database'),
 			ARRAY(SELECT (setrole, setconfig)::text FROM pg_db_role_setting WHERE setdatabase = d.oid ORDER BY 1)) FROM pg_database d WHERE datname = '`+name+"'")
 	}
+	f.sql(shop, "CREATE SEQUENCE public.restarted")
 	wantDump := f.dump(shop)
 	target := "--to-time=" + time.Now().Format(time.RFC3339Nano)
 	f.mistake("DELETE FROM customers WHERE id > 2")
+	f.sql(shop, "SELECT setval('public.restarted', 41)", "ALTER SEQUENCE public.restarted RESTART")
 
 	f.refused([]string{"database", "restore", "shoq", target}, "there was no database shoq at that point")
 	f.refused([]string{"database", "restore", shop, target, "--as", control}, "the database control exists")
@@ -308,6 +310,9 @@ func TestDatabaseRestore(t *testing.T) {
 	f.wantSame(f.dump(shop), wantDump)
 	if got := describe(shop); got != want || !strings.Contains(describe(done.KeptAs), ",0,") {
 		t.Errorf("the database is %s, want %s; the kept one is %s", got, want, describe(done.KeptAs))
+	}
+	if next := f.sql(shop, "SELECT nextval('public.restarted')"); next != "42" {
+		t.Errorf("the restarted sequence gives out %s", next)
 	}
 	f.primary.MustRun("database", "drop", done.KeptAs, "--yes")
 	f.primary.MustRun(late...)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -54,12 +55,20 @@ type RestoreOrder struct {
 
 	Dir, TablespacePrefix string
 	Tablespaces           map[string]string
+
+	SequencesAfter *archiveapi.Location // asks for these in place of a restore
 }
 
 // Locate finds a target in the archive.
 func (s *Service) Locate(ctx context.Context, o RestoreOrder) (archiveapi.Location, error) {
 	r, err := s.restoreInWorker(ctx, o, func(archiveapi.Progress) {})
 	return r.Location, err
+}
+
+// SequencesAfter runs restore.SequencesAfter.
+func (s *Service) SequencesAfter(ctx context.Context, at archiveapi.Location, ageIdentity []byte) (xlog.SequenceLogs, error) {
+	r, err := s.restoreInWorker(ctx, RestoreOrder{SequencesAfter: &at, AgeIdentity: ageIdentity}, func(archiveapi.Progress) {})
+	return xlog.IndexSequenceLogs(r.Sequences), err
 }
 
 // RestoreStandby fills o.Dir with restore.Standby.
@@ -88,6 +97,11 @@ func (s *Service) restoreInWorker(ctx context.Context, o RestoreOrder, progress 
 
 func (w *worker) restore(ctx context.Context, a *archive.Archive, r *result) (err error) {
 	x := w.Restore
+	if x.SequencesAfter != nil {
+		logs, err := restore.SequencesAfter(ctx, a, *x.SequencesAfter, w.progress)
+		r.Sequences = slices.Collect(maps.Values(logs))
+		return err
+	}
 	o := restore.Options{Dir: x.Dir, Target: x.Target, Backup: x.Backup, Timeline: x.Timeline, Tablespaces: x.Tablespaces, TablespacePrefix: x.TablespacePrefix,
 		BinDir: w.BinDir, OSUser: w.OSUser, Jobs: jobCPUs(), Progress: w.progress, Settings: besideServer}
 	if x.Dir == "" {

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/wal"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/childproc"
 	"github.com/holdfast-db/holdfast/internal/sys/priority"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
@@ -80,6 +81,8 @@ type result struct {
 	Location archiveapi.Location
 	Restored restore.Result
 	Limits   wal.Limits // of Restored
+
+	Sequences []xlog.SequenceLog
 }
 
 // workerStopTimeout lets a cancelled worker delete its uploads or stop its scratch server.

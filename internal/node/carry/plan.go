@@ -3,12 +3,14 @@ package carry
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/apps"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Values are the logins and sequences of one server. The fields with a JSON name are stored, and
@@ -16,6 +18,22 @@ import (
 type Values struct {
 	Roles     []Role     `json:"roles"`
 	Databases []Database `json:"databases"`
+	// Logged is from the WAL that is given up. It is nil if that was not read.
+	Logged []xlog.SequenceLog `json:"logged,omitzero"`
+}
+
+// AddLogs keeps those of the logs that may have a value which the present sequences have forgotten.
+func (v *Values) AddLogs(logs xlog.SequenceLogs) {
+	logs, v.Logged = maps.Clone(logs), []xlog.SequenceLog{}
+	for _, db := range v.Databases {
+		for _, s := range db.Sequences {
+			file := xlog.SequenceFile{Database: db.OID, File: s.File}
+			if _, isForgotten := logs[file].Forgotten(s.Descending, true); !isForgotten {
+				delete(logs, file)
+			}
+		}
+	}
+	v.Logged = slices.AppendSeq(v.Logged, maps.Values(logs))
 }
 
 // Role is a role other than Postgres's and the agents' own.
@@ -50,6 +68,8 @@ type Sequence struct {
 
 	Min, Max   int64 `json:"-"`
 	Descending bool  `json:"-"`
+	// File is 0 if the WAL does not tell how far the sequence got: it is unlogged, or it cycles.
+	File uint32 `json:"-"`
 }
 
 // Plan is what brings the present values into the restored state.
@@ -80,13 +100,18 @@ const (
 // NewPlan compares the present values with the restored ones. It does no I/O.
 func NewPlan(present, restored Values) Plan {
 	p := Plan{Roles: planRoles(present.Roles, restored.Roles), Sequences: map[string][]Sequence{}}
+	logs := xlog.IndexSequenceLogs(present.Logged)
 	for _, db := range restored.Databases {
 		if db.Failure != "" {
 			p.NotCarried = append(p.NotCarried, fmt.Sprintf("the sequences of %s (%s)", db.Name, db.Failure))
 		}
 		later := successorsIn(present, db)
 		for _, s := range db.Sequences {
-			next, problem := advance(s, later(s))
+			successors := later(s)
+			if present.Logged != nil && s.File != 0 {
+				successors = append(successors, s.asLogged(logs, db.OID))
+			}
+			next, problem := advance(s, successors)
 			if next != s {
 				p.Sequences[db.Name] = append(p.Sequences[db.Name], next)
 			}
@@ -96,6 +121,15 @@ func NewPlan(present, restored Values) Plan {
 		}
 	}
 	return p
+}
+
+// asLogged returns s at the furthest value that the WAL has for it.
+func (s Sequence) asLogged(logs xlog.SequenceLogs, database uint32) Sequence {
+	if l, found := logs[xlog.SequenceFile{Database: database, File: s.File}]; found {
+		s.Last, _ = l.Forgotten(s.Descending, false)
+		s.IsCalled = true
+	}
+	return s
 }
 
 func describe(database string, s Sequence, problem string) string {

@@ -92,7 +92,8 @@ func read(ctx context.Context, admin *pgx.Conn, withValues bool) (v Values, err 
 	return v, nil
 }
 
-const sequencesSQL = `SELECT c.oid, format('%I.%I', nspname, relname), CASE WHEN seqincrement < 0 THEN seqmax ELSE seqmin END, false, false, seqmin, seqmax, seqincrement < 0
+const sequencesSQL = `SELECT c.oid, format('%I.%I', nspname, relname), CASE WHEN seqincrement < 0 THEN seqmax ELSE seqmin END, false, false, seqmin, seqmax, seqincrement < 0,
+	CASE WHEN relpersistence = 'p' AND NOT seqcycle THEN relfilenode ELSE 0 END
 	FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE relpersistence <> 't' ORDER BY 2`
 
 func readSequences(ctx context.Context, admin *pgx.Conn, database string, withValues bool) ([]Sequence, error) {

@@ -26,6 +26,8 @@ const (
 	storeTimeout = 10 * time.Second
 	// maxCarried leaves room for the rest of a request.
 	maxCarried = transport.MaxBody - 4096
+	// maxLogged is how many dropped or restarted sequences are carried. With more, the dropped ones are only named.
+	maxLogged = 10_000
 )
 
 // carriedValues is the content of carriedName.
@@ -92,6 +94,17 @@ func (s *carriedStore) leftOut(since uint64) []string {
 	return s.notCarried
 }
 
+// readSequenceLogs runs while clients still write. A failure stops no rollback.
+func (rn *Runner) readSequenceLogs(ctx context.Context, q api.RollbackRequest) {
+	rn.sequenceLogs.Store(nil)
+	logs, err := rn.parts.Backups.SequencesAfter(ctx, q.Location, q.AgeIdentity)
+	if err != nil {
+		rn.proc.Log.Warn("cannot read how far dropped and restarted sequences got", "error", err)
+		return
+	}
+	rn.sequenceLogs.Store(&logs)
+}
+
 // saveCarried is the task of change.SaveCarried.
 func (rn *Runner) saveCarried(ctx context.Context, b cluster.Rollback) {
 	var savedOn []cluster.NodeID
@@ -119,6 +132,12 @@ func (rn *Runner) readCarried(ctx context.Context, b cluster.Rollback) (json.Raw
 	values, err := carry.Read(ctx, c)
 	if err != nil {
 		return nil, err
+	}
+	if logs := rn.sequenceLogs.Swap(nil); logs != nil {
+		values.AddLogs(*logs)
+	}
+	if len(values.Logged) > maxLogged {
+		values.Logged = nil
 	}
 	text, err := json.Marshal(carriedValues{Since: b.Since, ID: fmt.Sprintf("%d-%d", b.Since, b.Copies[0].Incarnation), Values: values})
 	if len(text) > maxCarried {

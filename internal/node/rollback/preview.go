@@ -204,6 +204,7 @@ func previewCarried(ctx context.Context, now, then *pgx.Conn, out *api.Changes) 
 	if err != nil {
 		return err
 	}
+	present.AddLogs(nil) // the WAL will be read
 	plan := carry.NewPlan(present, restored)
 	out.SequencesNotCarried = plan.NotCarried
 	for _, change := range plan.Roles {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/cluster"
@@ -18,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/status"
 	"github.com/holdfast-db/holdfast/internal/node/store"
 	"github.com/holdfast-db/holdfast/internal/node/transport"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 	"github.com/holdfast-db/holdfast/internal/sys/pulse"
 )
 
@@ -42,6 +44,8 @@ type Runner struct {
 	copy   *memberCopy // nil on a witness
 
 	carried *carriedStore
+	// sequenceLogs is from the WAL that the next rollback gives up, or nil.
+	sequenceLogs atomic.Pointer[xlog.SequenceLogs]
 
 	begun chan struct{} // wakes Run
 

@@ -224,6 +224,9 @@ func (rn *Runner) start(ctx context.Context, q api.RollbackRequest, out *api.Rol
 	if err := rn.parts.Backups.CheckUndoable(ctx); err != nil {
 		return err
 	}
+	if !q.OldValues {
+		rn.readSequenceLogs(ctx, q)
+	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

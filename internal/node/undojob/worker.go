@@ -211,6 +211,13 @@ func (w *worker) restoreDatabase(ctx context.Context, q dbrestore.Request) (last
 	r := dbrestore.New(q, w.members.cluster, dbrestore.Sources{Dir: w.members.dir, Progress: w.setPhase, Primary: w.members.primary, OnStandbys: w.members.onStandbys,
 		Restore: func(ctx context.Context, omit func(database, file uint32) bool) (undo.Copy, error) {
 			return w.restoreCopy(ctx, w.order.Target, omit)
+		},
+		SequenceLogs: func(ctx context.Context) (xlog.SequenceLogs, error) {
+			at, err := restore.Locate(ctx, w.archive, restore.Options{Target: w.order.Target})
+			if err != nil {
+				return nil, err
+			}
+			return restore.SequencesAfter(ctx, w.archive, at, w.progress)
 		}})
 	defer r.Close(ctx)
 	plan, err := r.Prepare(ctx)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // database is what a dump of a database leaves out.
@@ -53,16 +54,35 @@ type sequence struct {
 	OID  uint32
 	Name string
 	Last *int64 // nil until it has given out a number
+
+	File       uint32 // 0 if it cycles
+	Descending bool
 }
 
 func readSequences(ctx context.Context, c *pgx.Conn) ([]sequence, error) {
-	rows, _ := c.Query(ctx, `SELECT c.oid, c.oid::regclass::text, last_value FROM pg_sequences s
+	rows, _ := c.Query(ctx, `SELECT c.oid, c.oid::regclass::text, last_value, CASE WHEN cycle THEN 0 ELSE relfilenode END, increment_by < 0 FROM pg_sequences s
 		JOIN pg_namespace n ON nspname = schemaname JOIN pg_class c ON (relnamespace, relname) = (n.oid, sequencename) WHERE relpersistence <> 't'`) // CollectRows returns the error
 	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[sequence])
 	if err != nil {
 		return nil, fmt.Errorf("read the sequences: %w", err)
 	}
 	return all, nil
+}
+
+// asLogged returns those of the copy's sequences that got further than the present ones know, at that value.
+func asLogged(then, present []sequence, logs xlog.SequenceLogs, database uint32) (further []sequence) {
+	hasFile := map[uint32]bool{}
+	for _, s := range present {
+		hasFile[s.File] = true
+	}
+	for _, s := range then {
+		l, found := logs[xlog.SequenceFile{Database: database, File: s.File}]
+		if value, isForgotten := l.Forgotten(s.Descending, hasFile[s.File]); found && isForgotten {
+			s.Last = &value
+			further = append(further, s)
+		}
+	}
+	return further
 }
 
 // forwardSQL moves each restored sequence to its present value, unless it is past that or its range

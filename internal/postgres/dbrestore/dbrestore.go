@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/postgres/pgsession"
 	"github.com/holdfast-db/holdfast/internal/postgres/undo"
 	"github.com/holdfast-db/holdfast/internal/postgres/unprivileged"
+	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
 )
 
 // Request names the database as it was called at the target.
@@ -46,6 +47,8 @@ type Plan struct {
 type Sources struct {
 	// Restore makes a copy at the target. It may leave out the files that omit chooses.
 	Restore func(ctx context.Context, omit func(database, file uint32) bool) (undo.Copy, error)
+	// SequenceLogs reads the WAL after the target.
+	SequenceLogs func(context.Context) (xlog.SequenceLogs, error)
 	// Primary is how PostgreSQL's programs reach the primary.
 	Primary dumptoc.Server
 	// OnStandbys calls f with a superuser's session on each other member, and returns the failures.
@@ -67,6 +70,7 @@ type Restore struct {
 	copy    undo.Copy
 	source  *pgx.Conn // in the copy's database
 	resume  []string  // restarts the present database's subscriptions
+	logs    xlog.SequenceLogs
 }
 
 // New begins a restore. The caller must call Close.
@@ -183,8 +187,8 @@ func (r *Restore) inspectCopy(ctx context.Context) (err error) {
 	if len(subscriptions) > 0 {
 		r.plan.Warnings = append(r.plan.Warnings, "the restored database will lack the subscriptions that it had: "+strings.Join(subscriptions, ", "))
 	}
-	if r.present.OID == 0 {
-		r.plan.Warnings = append(r.plan.Warnings, "sequences go on from the target, so IDs that were given out after it will be given out again")
+	if r.logs, err = r.sources.SequenceLogs(ctx); err != nil {
+		r.plan.Warnings = append(r.plan.Warnings, fmt.Sprintf("a sequence that was dropped or restarted after the target will give out its IDs again, because the later WAL cannot be read (%v)", err))
 	}
 	newer, err := column(ctx, r.cluster, `SELECT DISTINCT rolname::text FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
 		WHERE dbid = $1 AND dbid <> 0 AND deptype = 'a' AND rolname::text <> ALL ($2) ORDER BY 1`, r.present.OID, roles)

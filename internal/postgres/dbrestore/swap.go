@@ -58,10 +58,8 @@ func (r *Restore) install(ctx context.Context, sequences []sequence) (err error)
 		}
 		statements = append(statements, "ALTER DATABASE "+ident(r.request.Name)+" RENAME TO "+ident(r.plan.KeptAs))
 	}
-	if present.OID != 0 {
-		if err := r.carrySequences(ctx, sequences); err != nil {
-			return err
-		}
+	if err := r.carrySequences(ctx, sequences, present.OID != 0); err != nil {
+		return err
 	}
 	return r.rename(ctx, append(statements, "ALTER DATABASE "+staged+" RENAME TO "+ident(r.plan.Into)))
 }
@@ -110,17 +108,22 @@ func (r *Restore) execIn(ctx context.Context, database, sql string) error {
 	return err
 }
 
-func (r *Restore) carrySequences(ctx context.Context, then []sequence) error {
-	c, err := pgsession.OpenIn(ctx, r.cluster.Config(), r.request.Name)
-	if err != nil {
-		return fmt.Errorf("connect to the present database: %w", err)
+func (r *Restore) carrySequences(ctx context.Context, then []sequence, hasPresent bool) error {
+	var present []sequence
+	if hasPresent {
+		c, err := pgsession.OpenIn(ctx, r.cluster.Config(), r.request.Name)
+		if err != nil {
+			return fmt.Errorf("connect to the present database: %w", err)
+		}
+		present, err = readSequences(ctx, c)
+		_ = c.Close(ctx) // it has only read
+		if err != nil {
+			return err
+		}
 	}
-	present, err := readSequences(ctx, c)
-	_ = c.Close(ctx) // it has only read
-	if err != nil {
-		return err
-	}
-	if err := r.execIn(ctx, staged, forwardSQL(then, present, r.present.OID == r.then.OID)); err != nil {
+	logged := asLogged(then, present, r.logs, r.then.OID)
+	sql := forwardSQL(then, logged, true) + ";\n" + forwardSQL(then, present, r.present.OID == r.then.OID)
+	if err := r.execIn(ctx, staged, sql); err != nil {
 		return fmt.Errorf("carry the sequences forward: %w", err)
 	}
 	return nil

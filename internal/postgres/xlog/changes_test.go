@@ -103,6 +103,7 @@ func TestChangesRefuseWhatTheyCannotTell(t *testing.T) {
 func FuzzRows(f *testing.F) {
 	f.Add(byte(rmHeap), byte(heapUpdate), slices.Concat(reference(0, 0, 3), []byte{shortData, 14}, bytes.Repeat([]byte{0x60}, 14)), byte(compressedPGLZ))
 	f.Add(byte(rmHeap2), byte(heapMultiInsert), slices.Concat(reference(0, 0, 3), []byte{shortData, 6, 0, 0, 9, 0, 1, 0}), byte(compressedLZ4))
+	f.Add(byte(rmSequence), byte(0), slices.Concat(reference(0, 0, 0), []byte{shortData, 60}, bytes.Repeat([]byte{24}, 60)), byte(0))
 	f.Fuzz(func(t *testing.T, manager, kind byte, body []byte, compression byte) {
 		var b builder
 		b.addBody(manager, kind, body)
@@ -110,6 +111,7 @@ func FuzzRows(f *testing.F) {
 			var c Contents
 			if r := (Record{record}); len(r.Ends().XIDs) == 0 && c.Read(r) == nil {
 				Rows{}.Apply(&c, func(Relation) bool { return true }, func(Relation, []byte) {})
+				SequenceLogs{}.Add(r)
 			}
 		})
 		page := imageHeader{compression: compression, holeOffset: int(kind), holeLength: max(PageSize-len(body), 0)}.page(body)
