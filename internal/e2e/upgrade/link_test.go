@@ -165,7 +165,9 @@ func TestRollbackWhileTheKeeperLinks(t *testing.T) {
 			want, load := primary.Exec(app, churned), c.StartLoad()
 			c.begin(keeper)
 			c.await(s.name, func() bool { return s.reached(primary) })
+			keeper.FreezeAgent() // or it could finish linking while the primary's processes are looked up
 			primary.Kill()
+			keeper.Signal(syscall.SIGCONT)
 			if end := c.awaitEnd(); end != cluster.UpgradeRolledBack || keeper.Exec(app, churned) != want {
 				t.Fatalf("the upgrade ended in phase %s, or the keeper's rows have changed", end)
 			}

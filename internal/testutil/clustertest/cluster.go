@@ -183,6 +183,26 @@ func (c *Cluster) close() {
 	for _, n := range c.Nodes {
 		n.Kill()
 	}
+	if c.t.Failed() {
+		c.keepLogs()
+	}
+}
+
+// keepLogs copies the whole logs, because their ends often only repeat a consequence.
+func (c *Cluster) keepLogs() {
+	dir, err := os.MkdirTemp("", "holdfast-failed-")
+	if err != nil {
+		c.t.Log("cannot keep the logs:", err)
+		return
+	}
+	for _, n := range c.Nodes {
+		for _, path := range []string{n.LogFile(), filepath.Join(n.StateDir(), "postgres.log")} {
+			if text, err := os.ReadFile(path); err == nil {
+				_ = os.WriteFile(filepath.Join(dir, n.Name+"-"+filepath.Base(path)), text, 0o600)
+			}
+		}
+	}
+	c.t.Log("the whole logs are in", dir)
 }
 
 func (c *Cluster) must(err error) {

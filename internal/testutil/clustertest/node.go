@@ -117,6 +117,9 @@ func (n *Node) StopAgent() {
 	}
 }
 
+// FreezeAgent stops the agent at once, for a step that lasts only milliseconds. SIGCONT resumes it.
+func (n *Node) FreezeAgent() { n.c.must(n.agent.Process.Signal(syscall.SIGSTOP)) }
+
 // Signal signals the agent, its guard and Postgres. It returns the number of processes.
 func (n *Node) Signal(sig syscall.Signal) int {
 	pids := n.processes()

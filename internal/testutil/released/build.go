@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 )
 
@@ -18,6 +19,9 @@ func EachRolling(t *testing.T, f func(*testing.T, Release)) {
 		t.Run(string(r), func(t *testing.T) { f(t, r) })
 	}
 }
+
+// cacheDir keeps the builds for later runs, beside the servers of scripts/majors.
+const cacheDir = "/var/cache/holdfast-tests/released"
 
 const buildScript = `
 	repository=$(git rev-parse --show-toplevel)
@@ -33,9 +37,23 @@ const buildScript = `
 	CGO_ENABLED=0 go build -mod=mod -ldflags "-X main.version=$version" ./cmd/holdfast`
 
 // Build builds the release from git history, with today's Raft version, and returns the program.
-// It reuses an earlier build in parent, which it makes readable for every user.
+// It reuses an earlier build in parent, which it makes readable for every user. Root's builds are in cacheDir instead.
 func (r Release) Build(t testing.TB, parent string) string {
 	t.Helper()
+	if os.Geteuid() == 0 {
+		parent = cacheDir
+	}
+	if err := os.MkdirAll(parent, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	lock, err := os.Open(parent)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close() //nolint:errcheck // it only holds the lock
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
 	dir := filepath.Join(parent, string(r))
 	program := filepath.Join(dir, "holdfast")
 	if _, err := os.Stat(program); err == nil {

@@ -15,7 +15,8 @@ type guard struct {
 
 // part is a piece of `make test-all`. Its packages start in the order of their first mention.
 type part struct {
-	parallel int // how many parallel tests of one package run at once
+	parallel int  // how many parallel tests of one program run at once
+	overlaps bool // each test of guards can run in a process of its own, beside any other
 	guards   []guard
 	alone    []guard // these need a machine at rest or overload it, so they run last and one at a time
 }
@@ -28,9 +29,11 @@ func in(pkg, names string) (ids []string) {
 	return ids
 }
 
-// runs returns the arguments of each go test that the part needs.
-func (p part) runs(flags []string) [][]string {
-	runs := [][]string{slices.Concat(flags, []string{"-parallel", strconv.Itoa(p.parallel)}, goTestArgs(p.guards))}
+// runs returns the arguments of each go test that the part needs, after the tests that overlap.
+func (p part) runs(flags []string) (runs [][]string) {
+	if !p.overlaps {
+		runs = append(runs, slices.Concat(flags, []string{"-parallel", strconv.Itoa(p.parallel)}, goTestArgs(p.guards)))
+	}
 	if len(p.alone) > 0 {
 		runs = append(runs, slices.Concat(flags, []string{"-p", "1", "-parallel", "1"}, goTestArgs(p.alone)))
 	}
@@ -39,15 +42,20 @@ func (p part) runs(flags []string) [][]string {
 
 // goTestArgs returns the arguments with which go test runs the tests of some guards.
 func goTestArgs(guards []guard) []string {
-	var patterns, packages []string
-	for _, g := range guards {
-		for _, id := range g.tests {
-			pkg, name := splitID(id)
-			patterns = append(patterns, "^"+strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^")+"$")
-			packages = append(packages, packageDir(pkg))
-		}
+	var ids, packages []string
+	for _, j := range jobsOf(guards) {
+		ids, packages = append(ids, j.ids...), append(packages, packageDir(j.pkg))
 	}
-	return slices.Concat([]string{"-run", strings.Join(distinct(patterns), "|")}, distinct(packages))
+	return slices.Concat([]string{"-run", runPattern(ids)}, distinct(packages))
+}
+
+func runPattern(ids []string) string {
+	var patterns []string
+	for _, id := range ids {
+		_, name := splitID(id)
+		patterns = append(patterns, "^"+strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^")+"$")
+	}
+	return strings.Join(distinct(patterns), "|")
 }
 
 func splitID(id string) (pkg, name string) {

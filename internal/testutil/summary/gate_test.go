@@ -71,6 +71,7 @@ func TestPartRunsAndRequiresItsTests(t *testing.T) {
 	}{
 		{"Passes", "", 0, "1 passed, 0 failed, 0 skipped"},
 		{"Passes", "Fails/sub", 1, "1 passed, 1 failed, 0 skipped"},
+		{"Fails/sub Passes", "", 1, "1 passed, 1 failed, 0 skipped"},
 		{"Passes Pass", "", 1, "sample.TestPass (rows) did not run"},
 		{"Passes", "Passes/renamed", 1, "sample.TestPasses/renamed (rest) did not run"},
 		{"Passes SkipLong", "", 1, "sample.TestSkipLong was skipped"},
@@ -79,11 +80,13 @@ func TestPartRunsAndRequiresItsTests(t *testing.T) {
 		if c.alone != "" {
 			p.alone = []guard{{"rest", in(sample, c.alone)}}
 		}
-		parts["sample"] = p
-		var out strings.Builder
-		if code := run(t.Context(), []string{"-part", "sample", "--", "-vet=off"}, &out); code != c.code {
-			t.Errorf("%+v: exit code %d:\n%s", c, code, &out)
+		for _, p.overlaps = range []bool{false, true} {
+			parts["sample"] = p
+			var out strings.Builder
+			if code := run(t.Context(), []string{"-part", "sample", "--", "-vet=off"}, &out); code != c.code {
+				t.Errorf("%+v, overlapping %t: exit code %d:\n%s", c, p.overlaps, code, &out)
+			}
+			contains(t, out.String(), c.text)
 		}
-		contains(t, out.String(), c.text)
 	}
 }

@@ -47,8 +47,8 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 	}
 	p := policy{suite: testenv.Suite(*suite), optional: strings.FieldsFunc(*optional, func(c rune) bool { return c == ' ' || c == ',' })}
 	runs := splitRuns(flags.Args())
+	chosen, known := parts[*partName]
 	if *partName != "" {
-		chosen, known := parts[*partName]
 		if !known {
 			fmt.Fprintf(out, "there is no part %q; choose from: %s\n", *partName, strings.Join(slices.Sorted(maps.Keys(parts)), " "))
 			return 2
@@ -63,11 +63,16 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 	defer events.Close()
 
 	began, r := time.Now(), newResults(out)
+	if chosen.overlaps {
+		if err := chosen.overlap(ctx, flags.Args(), r, events); err != nil {
+			r.errors = append(r.errors, err.Error())
+		}
+	}
 	for _, args := range runs {
-		before := len(r.errors) + len(r.with(failed))
+		before := r.problems()
 		err := goTest(ctx, args, r, events)
 		r.finish()
-		if err != nil && len(r.errors)+len(r.with(failed)) == before {
+		if err != nil && r.problems() == before {
 			r.errors = append(r.errors, "go test: "+err.Error())
 		}
 	}
@@ -102,11 +107,16 @@ func splitRuns(args []string) (runs [][]string) {
 	return runs
 }
 
-func goTest(ctx context.Context, args []string, r *results, log io.Writer) error {
-	cmd := exec.CommandContext(ctx, "go", append([]string{"test", "-json"}, args...)...)
+func goCommand(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, "go", args...)
 	// go test ignores an interrupt and waits for its tests, so the whole group gets it.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
+	return cmd
+}
+
+func goTest(ctx context.Context, args []string, r *results, log io.Writer) error {
+	cmd := goCommand(ctx, append([]string{"test", "-json"}, args...)...)
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		return err

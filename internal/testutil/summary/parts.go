@@ -25,7 +25,7 @@ var parts = map[string]part{
 		{"every operation and fault of a cluster", in("e2e/history", "Tours")},
 	}},
 
-	"cluster": {parallel: 1, guards: []guard{
+	"cluster": {parallel: 1, overlaps: true, guards: []guard{
 		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
 			DamagedLibraryAndMissingDictionary MissingLocaleIsNoDamage MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
@@ -58,7 +58,7 @@ var parts = map[string]part{
 		{"overload", in("e2e/node", "ShortStorm")},
 	}},
 
-	"backup": {parallel: 2, guards: []guard{
+	"backup": {parallel: 2, overlaps: true, guards: []guard{
 		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
 			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
@@ -85,7 +85,7 @@ var parts = map[string]part{
 		{"rewind and repair", in("node/instance/rebuild", "RepairCases RewindAfterCheckpoints")},
 	}},
 
-	"upgrade": {parallel: 1, guards: []guard{
+	"upgrade": {parallel: 1, overlaps: true, guards: []guard{
 		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase ImportedDatabaseIsAnApplications RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut NoRollbackIntoAnImport")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
@@ -96,7 +96,7 @@ var parts = map[string]part{
 		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
 
-	"sqlite": {parallel: 3, guards: []guard{
+	"sqlite": {parallel: 3, overlaps: true, guards: []guard{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 PlannedHistories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
 			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -107,6 +108,7 @@ type results struct {
 	tests  []*test
 	errors []string // failures outside any test
 
+	unit     string // the test whose program is being added, or "" for whole packages
 	byID     map[string]*test
 	packages map[string][]string // the output of those that have not ended
 }
@@ -123,6 +125,8 @@ func (r *results) with(o outcome) (tests []*test) {
 	}
 	return tests
 }
+
+func (r *results) problems() int { return len(r.errors) + len(r.with(failed)) }
 
 // progress says how far the run is, and what takes longest.
 func (r *results) progress(elapsed time.Duration) string {
@@ -165,7 +169,7 @@ func (r *results) addLine(line []byte) {
 func (r *results) addToPackage(pkg string, e event) {
 	switch outcome(e.Action) {
 	case passed:
-		fmt.Fprintf(r.out, "ok    %-40s %6.1f s\n", pkg, e.Elapsed)
+		fmt.Fprintf(r.out, "ok    %-40s %6.1f s\n", cmp.Or(r.unit, pkg), e.Elapsed)
 		r.endPackage(pkg, false)
 	case skipped: // it has no tests
 		r.endPackage(pkg, false)
