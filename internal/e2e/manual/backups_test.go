@@ -13,7 +13,7 @@ const countInvoices = "SELECT count(*) FROM invoices"
 
 func TestBackupsPage(t *testing.T) {
 	s, page := newSite(t), manualtest.Read(t, "cluster/backups.md")
-	branches := manualtest.Read(t, "cluster/branches.md")
+	branches, undo := manualtest.Read(t, "cluster/branches.md"), manualtest.Read(t, "cluster/undo.md")
 	hosts := s.deploy("", "")
 	a := hosts[0]
 	for _, h := range hosts {
@@ -35,11 +35,10 @@ func TestBackupsPage(t *testing.T) {
 	s.replace("10 minutes ago", before, "2026-03-01 14:30", before, "20260301T020000", id, "pin ID", "pin "+id)
 	a.primary().sql("app", "DROP TABLE invoices CASCADE")
 
-	const production = "PRODUCTION_DSN='host=/run/holdfast/orders user=holdfast dbname=app'\n"
-	a.primary().run(production + branches.Block("holdfast branch create rescue").Text)
+	listed := a.run(undo.Block("holdfast changes --since").Text)
+	a.run(s.find(`(holdfast undo \d+)`, listed) + " --yes")
 	s.shows(a.primary().sql("app", countInvoices), "42")
 	s.shows(a.primary().sql("app", "SELECT conname FROM pg_constraint WHERE confrelid <> 0 AND conparentid = 0"), "invoice_lines_invoice_fkey")
-	a.primary().run(branches.Span("holdfast branch drop rescue"))
 
 	restoreElsewhere(s, page)
 	s.replace("10.0.0.9", a.Addr)
