@@ -78,7 +78,7 @@ test: deps-test build lint-linux docs-check ## lint, unit tests, and a test of e
 	@scripts/test
 
 .PHONY: race deps-long deps-vm deps-kubernetes test-vm test-kubernetes lint-linux
-race: deps-test build ## the default suite and the programs that it starts, under the race detector
+race: deps-test build ## the concurrent packages, and a sample of end-to-end tests, under the race detector
 	@scripts/deps race
 	@scripts/test race
 
@@ -102,6 +102,8 @@ deps-long: deps-test .tools/garage/bin/garage .tools/nfpm-$(NFPM_VERSION)
 	@scripts/deps ceph
 	@[ "$$(id -u)" != 0 ] || { scripts/debian-host && scripts/debian-docker; }
 	@[ "$$(id -u)" != 0 ] || scripts/peers
+	@[ "$$(id -u)" != 0 ] || HOLDFAST_LONG=1 go test -vet=off -count=1 -timeout 1h ./internal/testutil/released
+	@go build -tags mutations -o /dev/null ./cmd/holdfast
 
 deps-vm:
 	@scripts/deps vm

@@ -85,6 +85,7 @@ func writeStory(s *site) (st story) {
 }
 
 func TestRestore(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s := newSite(t)
 	st := writeStory(s)

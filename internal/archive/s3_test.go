@@ -21,6 +21,7 @@ import (
 )
 
 func TestEncryptedArchiveOnS3(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s, gateway := newSite(t), s3test.Start(t)
 	file := func(text string) string {

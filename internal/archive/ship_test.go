@@ -177,6 +177,7 @@ func deposedPrimaryDoesNoHarm(t *testing.T, old *server) {
 // A new primary whose agent has just started asks for other writers. The deposed one answers until
 // it has fenced itself. One that answers for longer is a copy.
 func TestDeposedPrimaryAnswers(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	const often = 100 * time.Millisecond
 	for name, fences := range map[string]bool{"and fences itself": true, "and goes on": false} {
@@ -213,6 +214,7 @@ func TestDeposedPrimaryAnswers(t *testing.T) {
 // A standby counts a switched segment as complete before the padding has arrived. If the primary
 // fails then, the standby's file keeps what it held before it was recycled.
 func TestFailoverDuringASegmentSwitch(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	const size = 1 << 20
 	for name, archived := range map[string]xlog.LSN{"some padding": size - wal.PageSize, "all padding": size} {

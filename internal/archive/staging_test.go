@@ -23,6 +23,7 @@ const production = `CREATE TABLE users (email text); INSERT INTO users SELECT 'r
 	ALTER TABLE users OWNER TO "my app"; ALTER TABLE tokens OWNER TO "my app"; GRANT SELECT ON a_outer TO "my app"; ANALYZE`
 
 func TestStagingBranch(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s := newSite(t)
 	p := s.initdb().startShipping(ship.Config{})

@@ -7,10 +7,12 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/archive"
 	"github.com/holdfast-db/holdfast/internal/archive/ship"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // Another server stands for the upgraded one, which has a new system identifier too.
 func TestCommandsFollowAMajorUpgrade(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s := newSite(t)
 	owner := ship.Config{Identity: archive.Identity{Owner: "the cluster"}}

@@ -167,6 +167,7 @@ func TestACheckThatCannotRunHasNotPassed(t *testing.T) {
 }
 
 func TestPruneBoundsTheHoldOfTheVerifiedBackup(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s := newSite(t)
 	p := s.initdb().startShipping(ship.Config{})

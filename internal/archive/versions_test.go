@@ -19,6 +19,7 @@ import (
 )
 
 func TestMessagesAboutOldVersions(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	s, store := newSite(t), s3test.StartVersioned(t).Hosted(t, s3test.Behaviour{})
 	s.use(archive.Options{Options: store.Options("pg")})
@@ -127,6 +128,7 @@ func TestChainOnCeph(t *testing.T) {
 
 // What an agent does again and again passes nothing that was deleted long ago.
 func TestRoutineListingsSkipDeletedKeys(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	t.Parallel()
 	const aged = 100_000
 	ctx, s, store := t.Context(), newSite(t), s3test.Start(t).Hosted(t, s3test.Behaviour{EntryCost: time.Nanosecond})

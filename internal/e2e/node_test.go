@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/holdfast-db/holdfast/internal/postgres"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // layout is what `cluster init` made for two nodes on this machine.
@@ -119,6 +120,7 @@ func (l *layout) files() string {
 // TestNodeRefuses: what a node must not go on with is refused with the reason and
 // what to do, by --check and by a start alike, and nothing is touched.
 func TestNodeRefuses(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	for name, c := range map[string]struct {
 		spoil func(l *layout)
 		code  int

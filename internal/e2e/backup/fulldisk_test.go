@@ -174,6 +174,7 @@ func (c *smallDisks) enlarge(megabytes int) {
 }
 
 func TestFullDisksRefuseWrites(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	c := newSmallDisks(t, "required", 460)
 	stopReading := c.keepReading()
 	open, err := c.connect()

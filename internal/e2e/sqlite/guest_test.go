@@ -85,6 +85,7 @@ func TestNewVersionTakesOverOnTheSameHost(t *testing.T) {
 }
 
 func TestNewVersionOnAnOnlyHost(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onDirectory(t).fleet("app.db").loaded("NORMAL")
 	old := f.launch(f.add()).healthy()
 	next, _ := f.overlap(old)

@@ -89,6 +89,7 @@ func (s *site) recoverSoundly(old, standby *host) (next *host) {
 }
 
 func TestSecondWALDuringAnUpload(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	primary, standby := s.startPair()
 	primary.secondWALDuringUpload()
@@ -112,6 +113,7 @@ func TestCommitBesideASecondWAL(t *testing.T) {
 
 // holdfast is too slow to take the WAL away, so a program commits to it on top of the other database.
 func TestCommitToTheWALOfAReplacedFile(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	other := s.host().exec("PRAGMA journal_mode=WAL; CREATE TABLE own (x); CREATE TABLE other (x)")
 	primary, standby := s.startPair()
@@ -124,6 +126,7 @@ func TestCommitToTheWALOfAReplacedFile(t *testing.T) {
 
 // The connection has the pages of its commit in its cache, and its checkpoint writes the WAL's zeros to the file.
 func TestCommitToAnEmptiedWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	primary, standby := s.startPair()
 	old := primary.open("rw")
@@ -151,6 +154,7 @@ func TestNoSnapshotOfASecondWAL(t *testing.T) {
 
 // The local file then mixes both WALs, and must not become the next epoch's snapshot.
 func TestRestartAfterASecondWAL(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a := s.withTwoTables()
 	a.once(0, "complete=true")

@@ -152,6 +152,7 @@ func (h *host) mirrors(want map[string]string) {
 
 // The primary cannot reach the bucket in its last moments, so only the standby's log has the last files.
 func TestUploadsSurviveAFailover(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	f := onS3(t, s3test.Start).withUploads("before")
 	hosts := f.start(2)
 	a, b := hosts[0], hosts[1]
@@ -190,6 +191,7 @@ func TestUploadsSurviveAFailover(t *testing.T) {
 }
 
 func TestFilesFollowTheirDirectory(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	s := onDirectory(t)
 	a, b := s.host().insert("a"), s.host()
 	dir := func(h *host) string { return filepath.Dir(h.db) }

@@ -45,7 +45,7 @@ func TestPartsNameTestsThatExist(t *testing.T) {
 }
 
 func TestEveryPartIsRun(t *testing.T) {
-	want := append(slices.Collect(maps.Keys(parts)), "test", "sim", "race")
+	want := append(slices.Collect(maps.Keys(parts)), "test", "sim")
 	slices.Sort(want)
 	for file, list := range map[string]string{"scripts/test-all": `(?m)^parts=\((.*)\)$`, ".github/workflows/release.yml": `part: \[(.*)\]`} {
 		var got []string

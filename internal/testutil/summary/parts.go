@@ -21,6 +21,16 @@ var dataGuards = []guard{
 
 // parts has the long tests of `make test-all`. The others run in `make soak`.
 var parts = map[string]part{
+	// The programs that these tests start run under the detector too. The soak runs whole parts under it.
+	"race": {parallel: 1, guards: []guard{
+		{"the agent", append(in("e2e/node", "PrimaryLosesPower"), in("e2e/backup", "RollbackAndUndo")...)},
+		{"the proxy", in("e2e/proxy", "Proxy")},
+		{"backups", in("archive", "IncrementalBackups/delta Shipping")},
+	}, alone: []guard{
+		// Their buckets pass through the test's own process, which other agents would stall for longer than a lease.
+		{"SQLite", in("e2e/sqlite", "AutomaticFailover/partition DirectoryFailsOverTogether")},
+	}},
+
 	"tours": {parallel: 3, guards: []guard{
 		{"every operation and fault of a cluster", in("e2e/history", "Tours")},
 	}},
@@ -35,6 +45,7 @@ var parts = map[string]part{
 		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
 		{"maintenance", in("e2e/ops", `MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade ReplacedServer NodeStopWaitsForARestartingAgent NodeStopSaysWhatIsLeft
 			RenewalServerCertificateAndHook`)},
+		{"startup checks", in("e2e", "NodeRefuses")},
 		{"older directories", in("e2e/ops", "LateMount")},
 		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
 		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
@@ -67,7 +78,7 @@ var parts = map[string]part{
 		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions RollbackWithLockedAndOldValues RollbackWithANewUnloggedSequence")},
 		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
 		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
-		{"full disks", in("e2e/backup", `FullDisks PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
+		{"full disks", in("e2e/backup", `FullDisks FullDisksRefuseWrites PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
 			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow ParallelSpillEndsOnlyItsOwnSession CopiesLeaveTheReserve`)},
 		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap SmallClusterRecordsThatNobodyChoseItsMode")},
 		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
@@ -75,6 +86,9 @@ var parts = map[string]part{
 		{"damaged pages", in("e2e/backup", "DamagedPages DamagedPrimarySwitchesOverOnce ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
 		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings BranchRemovesTheTriggersOfAFullDisk IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
+		{"a staging branch", in("archive", "StagingBranch")},
+		{"the archive through failovers and upgrades", in("archive", "DeposedPrimaryAnswers FailoverDuringASegmentSwitch CommandsFollowAMajorUpgrade")},
+		{"an aged archive", in("archive", "RoutineListingsSkipDeletedKeys MessagesAboutOldVersions PruneBoundsTheHoldOfTheVerifiedBackup")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
 		{"increments from the WAL", in("archive", `ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps
 			BackupTrapsCatchMutations PromotionEndsABackup StandbyBackupEndsAtItsReplayPosition SuspicionFollowsTheWAL IncrementOfASecondFile`)},
@@ -112,12 +126,12 @@ var parts = map[string]part{
 			StandbyFromADiskSnapshotDoesNotTakeOver PrimaryThatLostItsTailGoesOnWithConsent EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
 		{"the link", in("e2e/sqlite", `StrangerOnTheLink BlockedLinkIsNotReady DroppedConnectionsLoseNothing
 			StandbyRestartsInABucketOutage FollowerRestartsInABucketOutage CloneOfAStandbyBecomesASpare`)},
-		{"two versions on one host", in("e2e/sqlite", `NewVersionTakesOverOnTheSameHost FaultsWhileTwoVersionsRun NewVersionThatIsRemoved ThreeVersionsAtOnce
+		{"two versions on one host", in("e2e/sqlite", `NewVersionTakesOverOnTheSameHost NewVersionOnAnOnlyHost FaultsWhileTwoVersionsRun NewVersionThatIsRemoved ThreeVersionsAtOnce
 			StandbyAnswersOnlyTheProxysOwnCheck`)},
 		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
 			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded StopThatCannotUploadFails
 			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
-		{"sealed copies", in("e2e/sqlite", `StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket OpenWriteTransactionFailsAHandover LostLeaseSeals
+		{"sealed copies", in("e2e/sqlite", `StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket OpenWriteTransactionFailsAHandover LostLeaseSeals/directory
 			CommitOfATransactionThatOutlastsADeployIsKept RestartWithoutExecKeepsTheApplicationWriting UnsealCopiesOfAStandby UnsealAsRoot IdleConnection/deploy`)},
 		{"files that users replace", in("e2e/sqlite", `RestartBesideANewConnection RestartAfterAnOverwrite BackupBesideANewerWAL EditedCopyAfterACleanStop StaleFile
 			RecentBackupAfterACrash CrashOfARestoredPrimary VacuumedCopyAfterACrashIsKept CrashesKeepUnreplicatedCommits DirectoryOutlivesItsState/just_before_a_restart
@@ -129,7 +143,7 @@ var parts = map[string]part{
 		{"hosted buckets", in("e2e/sqlite", `SingleHostRidesOutAStall StallPausesTheApplication DayOldBucket/file EmptiedPrefixWithVersions WritesToOneKeyAreSpaced S3Access
 			BusyApplicationDoesNotDelayTheFirstSnapshot`)},
 		{"encryption, cost and disk space", in("e2e/sqlite", "EncryptedFailover EncryptionCoversOtherFiles SteadyPair VacuumNeedsTwiceTheDatabase")},
-		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
+		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FilesFollowTheirDirectory FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
 			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
 			AnotherProgramRestoresABackup SignalsInterruptNoOpenOrRename
 			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket FailoverDoesNotWaitForALargeFile
