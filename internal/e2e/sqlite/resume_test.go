@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
@@ -73,9 +74,10 @@ func TestCloneOfAStandbyBecomesASpare(t *testing.T) {
 	hosts := f.start(2)
 	a, b, clone := hosts[0], hosts[1], f.add()
 	f.copyFiles(filepath.Dir(b.db)+"/.", filepath.Dir(clone.db))
+	a.wire.delay.Store(int64(50 * time.Millisecond)) // the clone then needs longer than --fence-after to be sure that it is one
 	f.launch(clone).logged("a copy of another host's")
 	f.ready()
-	if f.standby() != b || strings.Contains(a.output(), givesUpLog) {
+	if f.standby() != b || strings.Contains(a.output(), givesUpLog) || strings.Contains(clone.output(), "claimed epoch") {
 		t.Error("the clone has disturbed the standby")
 	}
 	a.kill()

@@ -33,6 +33,7 @@ type State struct {
 	Log     string           // the ID of its commit log, if it has one
 	Heard   failover.Instant // the last message in that log's session, or the start of this process
 	Greeted failover.Instant // the last answer to a new connection
+	Twinned failover.Instant // the last answer that another process streams under this one's ID, or 0
 	Met     bool             // a primary has answered this process
 	Named   bool             // the connected primary says that the bucket names this standby
 	Current bool             // as the current one
@@ -255,6 +256,7 @@ func (r *Receiver) connect(ctx context.Context, primary *replica.Link, rank Rank
 // noteTwin deletes a log that was copied, because it lacks what the original has received since.
 func (r *Receiver) noteTwin() error {
 	r.twins++
+	r.update(func(s *State) { s.Twinned = r.Clock() })
 	if r.twins < twinAnswers {
 		return nil
 	}

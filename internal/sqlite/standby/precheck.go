@@ -139,7 +139,9 @@ func (s *Standby) prepareFailover(ctx context.Context, h replica.History) error 
 	if right == failover.HasLog && !s.suspects.Load() { // a primary without the bucket gets as long on the link as any other
 		patience = s.FenceAfter
 	}
-	switch streamed := s.Clock()-s.Receiver.State().Heard < patience; {
+	link := s.Receiver.State()
+	mayBeCopy := link.Twinned != 0 && s.Clock()-link.Twinned < s.FenceAfter // the primary streams to the original
+	switch streamed := mayBeCopy || s.Clock()-link.Heard < patience; {
 	case right == failover.NoRight, streamed && succession.Beat.State != replica.Stopped:
 		return errNotDue
 	case right == failover.HasLog && s.suspects.Load() && h.Newest.Number == succession.Writer.Number:
