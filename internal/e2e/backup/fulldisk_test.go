@@ -169,8 +169,12 @@ func (c *smallDisks) verify() {
 
 func (c *smallDisks) enlarge(megabytes int) {
 	for _, n := range c.Nodes {
-		c.must(unix.Mount("", c.disk(n), "", unix.MS_REMOUNT, fmt.Sprintf("size=%dm", megabytes)))
+		c.resize(n, megabytes)
 	}
+}
+
+func (c *smallDisks) resize(n *clustertest.Node, megabytes int) {
+	c.must(unix.Mount("", c.disk(n), "", unix.MS_REMOUNT, fmt.Sprintf("size=%dm", megabytes)))
 }
 
 func TestFullDisksRefuseWrites(t *testing.T) {
@@ -314,7 +318,7 @@ func TestPooledSessionsFollowTheRefusal(t *testing.T) {
 		sessions = append(sessions, conn)
 	}
 	for _, megabytes := range []int{260, 900, 260, 900} {
-		c.enlarge(megabytes)
+		c.resize(c.Primary(), megabytes) // a standby's late report of a full disk would refuse writes once more
 		want := megabytes == 260
 		c.Eventually("the direct client's answer", func() error {
 			if err := c.app(fmt.Sprintf(insertEvents, 1)); isRefusal(err) != want {

@@ -100,6 +100,7 @@ const (
 
 // bank is a fleet whose application is a driver. The test sends it the workload.
 type bank struct {
+	pause sync.RWMutex // while it is locked, each teller stops after its next commit
 	*fleet
 	tellers map[*host]*teller // of each host's latest launch
 }
@@ -135,6 +136,8 @@ func (b *bank) startTeller(h *host, launch int, seed uint64) *teller {
 	running.Go(func() {
 		c.failure <- c.work(rand.New(rand.NewPCG(seed, uint64(launch))), func(value string) error {
 			_, err := fmt.Fprintln(ledger, time.Now().UnixNano(), launch, value, h.address)
+			b.pause.RLock()
+			defer b.pause.RUnlock()
 			return err
 		})
 	})

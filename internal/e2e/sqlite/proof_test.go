@@ -3,7 +3,6 @@ package sqlite
 import (
 	"bufio"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -49,7 +48,11 @@ func TestPlantedBugsOfTheGateAreCaught(t *testing.T) {
 	start := func(t *testing.T, bug mutation.Mutation) (b *bank, primary, standby *host) {
 		b = onS3(t, s3test.Start).fleet("app.db").bank(driver)
 		b.program, b.env = program, append(slices.Clone(env), mutation.Env+"="+string(bug))
-		return b, b.launch(b.add()).healthy(), b.launch(b.add())
+		b.pause.Lock() // or the bug could strike before commits wait for the standby
+		defer b.pause.Unlock()
+		primary, standby = b.launch(b.add()).healthy(), b.launch(b.add())
+		primary.logged("commits wait for a standby")
+		return b, primary, standby
 	}
 	for bug, evidence := range map[mutation.Mutation]string{mutation.GateTrustsOldHeader: "fails SQLite's checksum", mutation.NobodyChecksOldHeader: "the bucket and the commit log differ"} {
 		t.Run(string(bug), func(t *testing.T) {
@@ -59,7 +62,7 @@ func TestPlantedBugsOfTheGateAreCaught(t *testing.T) {
 				t.Errorf("the standby has not found that %s", evidence)
 			}
 			primary.logged(givesUpLog)
-			primary.answers("/health", http.StatusOK, `"epoch":2`)
+			primary.logged("epoch=2") // the bug soon damages that one too
 			b.await("the kept log", func() bool { return present(standby.db + "-holdfast/commits.disputed") })
 			b.commitsMore(20)
 			b.requireWorking(primary)

@@ -110,7 +110,8 @@ func splitRuns(args []string) (runs [][]string) {
 func goCommand(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "go", args...)
 	// go test ignores an interrupt and waits for its tests, so the whole group gets it.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// Where the kernel shares the CPUs out by session, tests that overlap then get equal parts.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
 	return cmd
 }
