@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -185,7 +186,10 @@ func TestConnectionOutlivesItsWAL(t *testing.T) {
 			for _, suffix := range suffixes {
 				s.check(os.Remove(a.db + suffix))
 			}
-			a.answers("/primary", http.StatusOK, `"epoch":2`).healthy()
+			a.answers("/primary", http.StatusOK, `"epoch":2`).run(0, "", "sync", a.db)
+			if slices.Contains(suffixes, "-shm") { // so it is healthy only for its first seconds
+				a.logged("still uses a deleted -shm file")
+			}
 			a.shell(growOwn)
 			if _, err := old.ExecContext(t.Context(), "DELETE FROM other; PRAGMA wal_checkpoint"); err == nil {
 				t.Error("the old connection has committed")

@@ -98,6 +98,6 @@ func (u *usage) raise(alarms *health.Alarms, now time.Time) {
 		alarms.Raise(alarm.SQLiteWriteLock, fmt.Errorf("%s has held the write lock for %s, so no other commit succeeds: end its transaction unless it is meant to take that long", holder, u.seen.Sub(u.begun).Round(time.Second)))
 	}
 	if u.locker != 0 && now.Sub(u.locked) < exclusiveMemory {
-		alarms.Raise(alarm.SQLiteExclusive, fmt.Errorf(`process %d gets "database is locked": %s`, u.locker, ExclusiveHint))
+		alarms.Raise(alarm.SQLiteExclusive, fmt.Errorf(`process %d gets "database is locked": %s. If it has not set that mode, it still uses a deleted -shm file: restart it`, u.locker, ExclusiveHint))
 	}
 }
