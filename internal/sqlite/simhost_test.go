@@ -180,7 +180,9 @@ func (b *boot) run(owner replica.Owner) {
 		defer routine.Background(ctx, n.host.WatchPrimary)()
 		defer routine.Background(ctx, n.host.SendReports)()
 	}
-	switch _, cause := n.runRoles(ctx); {
+	_, cause := n.runRoles(ctx)
+	n.host.Log.Info("exited", "error", cause.Err)
+	switch {
 	case cause.Err == nil, ctx.Err() != nil:
 	case !b.manual:
 		b.do(func() { b.violate("%s needs a person: %v", b.name, cause.Err) })
@@ -189,7 +191,7 @@ func (b *boot) run(owner replica.Owner) {
 			b.archived = append(b.archived, b.db)
 			b.files = files{state: b.state, kept: b.kept}
 		})
-	case cause.Event == role.Superseded: // after any other error, the service manager tries again
+	case cause.Event == role.Superseded, cause.Event == role.Rival: // both advise `follow`. After any other error, the service manager tries again
 		b.do(func() { b.rejoins = true })
 	}
 }
@@ -459,7 +461,7 @@ func (b *boot) add(c *commit) {
 // Spawn checks that the file has every commit that was replicated, confirmed or acknowledged.
 func (w *simWriter) Spawn() (*child.Process, error) {
 	w.change(func() {
-		if w.isOvertaken() {
+		if w.isOvertaken() || w.reloadsUnaware(w.p) {
 			return
 		}
 		w.replaceLoneHosts()
@@ -496,6 +498,12 @@ func (b *boot) requireAcknowledged() {
 	b.excused = false
 }
 
+// reloadsUnaware reports whether a primary without a lease restarts its application after another host has replaced it.
+// It would have kept running anyway, so it keeps its place in the history, and may still acknowledge nothing. The caller holds world.mu.
+func (b *boot) reloadsUnaware(p *primary.Primary) bool {
+	return b.unleased && b.app == p.Lease && b.starts[len(b.starts)-1].host != b.simHost
+}
+
 // startApplication checks that no other application runs, and then calls transact at its pace.
 func (b *boot) startApplication(p *primary.Primary, transact func(start int)) (*child.Process, error) {
 	var killed time.Time
@@ -506,6 +514,11 @@ func (b *boot) startApplication(p *primary.Primary, transact func(start int)) (*
 		return nil, errors.New("the lease has ended")
 	}
 	b.change(func() {
+		if b.reloadsUnaware(p) {
+			g.start = -b.nextNumber()
+			b.started, b.killed = g.start, time.Time{}
+			return
+		}
 		b.replaceLoneHosts()
 		for _, other := range b.hosts {
 			if other.boot.writing() && !b.unleased && !b.mayRunBeside(other.boot) {
