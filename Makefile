@@ -91,6 +91,9 @@ part-sim: sim ;
 part-race: race ;
 part-chart: deps-kubernetes build
 	@scripts/kubernetes/test chart
+part-systemd: deps-long build
+	@$(MAKE) --no-print-directory dist ARCH=$$(go env GOARCH)
+	@HOLDFAST_DEB=$$(realpath dist/*.deb) scripts/test systemd
 part-%: deps-long build
 	@scripts/test $*
 

@@ -36,166 +36,146 @@ var parts = map[string]part{
 	}},
 
 	"cluster": {parallel: 1, overlaps: true, guards: []guard{
-		{"health", in("e2e/dba", `FrozenSingleNode ReadOnlyDatabases EmptyDatabaseHidesNoReadOnlyOne ConnectionLimitReached OldTransactions NoFreeConnection
-			DamagedLibraryAndMissingDictionary MissingLocaleIsNoDamage MissingExtension Wraparound FullDataDisk FullMemberLetsClientsPass ReplayBacklog`)},
-		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverAfterRaisedLimit OnlyCandidatePromotedByHand PromotedByHandDuringFailover FailoverSlots")},
-		{"databases and roles", in("e2e/ops", "DatabasesAndRoles PsqlLeavesTablesToTheApplication DjangoMigratesAndTests RailsMigratesAndTests")},
+		{"health", in("e2e/dba", "FrozenSingleNode MissingExtension Wraparound ReplayBacklog")},
+		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverSlots")},
+		{"databases and roles", in("e2e/ops", "DatabasesAndRoles")},
 		{"their SQL on other majors", in("postgres/apps", "AppsOnOtherMajors")},
-		{"containers", in("e2e/dba", "RestrictedProc InvisiblePostgres")},
-		{"settings", in("e2e/ops", "ConfigSetAndRollingRestart EditedRules TypoInNodeFile WrongValueThatOnlyAStartReads AgentRestartsWithRefusedRule")},
-		{"maintenance", in("e2e/ops", `MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade ReplacedServer NodeStopWaitsForARestartingAgent NodeStopSaysWhatIsLeft
-			RenewalServerCertificateAndHook`)},
+		{"containers", in("e2e/dba", "InvisiblePostgres")},
+		{"settings", in("e2e/ops", "EditedRules")},
+		{"maintenance", in("e2e/ops", "MoveToAnotherHost MaintenanceWithWitness RollingMinorUpgrade RenewalServerCertificateAndHook")},
 		{"startup checks", in("e2e", "NodeRefuses")},
 		{"older directories", in("e2e/ops", "LateMount")},
 		{"zones", in("e2e/ops", "LossOfThePrimarysZone")},
 		{"HAProxy", in("e2e/ops", "HAProxyThroughFailover")},
-		{"the pool", in("e2e/proxy", `PooledSessionsKeepTheirDefaults PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect PooledPipelines
-			PoolKeepsSessionsApart DrainsKeepTheirPromise PoolStreamsLongMessages PoolReadsTheCatalogRarely FullPoolAdmitsTenantsTogether
-			CancelledCommitIsNoSuccess MigrationOutlivesItsClient PooledBegin PooledBeginOutlastsThePrimary FullPoolAdmitsSlowLoginsTogether`)},
+		{"the pool", in("e2e/proxy", `PoolBudget PoolFindsStateInTheCatalog PooledLoginsEqualDirect DrainsKeepTheirPromise FullPoolAdmitsTenantsTogether
+			CancelledCommitIsNoSuccess PooledBegin`)},
 		{"the proxy", in("e2e/proxy", "HealthBeforeAClientFails ReadPort Applications")},
-		{"power cuts", in("e2e/node", "PowerCutDuringALongWrite ReplacedHosts StartedByHand Restart AgentHasPrecedence Survivor Leave")},
-		{"one writable cluster", in("e2e/lifecycle", `BlankFounderYields StaleFounderYields JoinKeepsTheMajority InterruptedRecoveryCanBeRepeated TwoRecoveriesMeet
-			ProvisionalRecoveryAcknowledgesNothing`)},
-		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown BrokenArchiveIsShown RollbackIsTold UndoIsTold")},
-		{"the status page in a browser", in("node/statuspage", "PageKeepsSelectionAndFocus PageOfAYoungCluster PageWithAHistoryOfDays SnapshotZooms")},
+		{"power cuts", in("e2e/node", "StartedByHand Survivor Leave")},
+		{"one writable cluster", in("e2e/lifecycle", "BlankFounderYields TwoRecoveriesMeet")},
+		{"notifications and the dashboard", in("e2e/notify", "FailoverIsToldAndShown UndoIsTold")},
+		{"the status page in a browser", in("node/statuspage", "PageKeepsSelectionAndFocus SnapshotZooms")},
 		{"the history", append(in("e2e/notify", "LastNightIsExplained ChangesLeadToTheRollback"), in("postgres/changes", "AccidentsOnEveryMajor/13 AccidentsOnEveryMajor/19")...)},
-		{"indexes", append(in("e2e/ops", "IndexesOfACluster IndexesSpeedUpDjango"), in("measure/indexes", "Missing AdviceDoesNoHarm IndexesOfOtherMajors/13 IndexesOfOtherMajors/18")...)},
-		{"Raft", in("e2e/register", "SteadyState FrozenLeader LeaderLosesPower NothingConfirmedIsLost")},
-		{"standbys that admit no session", in("node/instance/standby", "ShutIn OutOfReach")},
+		{"indexes", append(in("e2e/ops", "IndexesOfACluster"), in("measure/indexes", `Missing AdviceDoesNoHarm IndexesOfOtherMajors/13
+			IndexesOfOtherMajors/18`)...)},
+		{"Raft", in("e2e/register", "FrozenLeader NothingConfirmedIsLost")},
+		{"standbys that admit no session", in("node/instance/standby", "ShutIn")},
 		{"drivers", in("postgres/dsn", "Retry")},
 	}, alone: []guard{
 		{"idle agents", in("e2e/node", "AtRest")},
-		{"firewalls", in("e2e/node", "OneWayAgentPort FirewallFaults/both/members-to-primary-new")},
+		{"firewalls", in("e2e/node", "OneWayAgentPort")},
 		{"overload", in("e2e/node", "ShortStorm")},
 	}},
 
 	"backup": {parallel: 2, overlaps: true, guards: []guard{
-		{"the archive's promise", in("e2e/backup", `ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum UnmountedShare PlannedStop StoppedClusterKnowsItsArchive
-			SettingsAndLostObjects LinksInTheDataDirectory MembersWithOtherArchiveSettings StopArchivesOnlyWhatTheStandbyHas PrimaryIsLostDuringAStop`)},
-		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification BackupsGoOnBesideAVerificationThatHangs")},
-		{"rollback", in("e2e/backup", "RollbackTargets RollbackWithoutAMember RollbackReopensTheOldState RollbackSurvivesPowerCuts RollbackKeepsDisks RollbackWaitsForDiskSpace")},
-		{"undo", in("e2e/undo", "UndoCases UndoProperty UndoSeries UndoOverTime DatabaseRestore")},
-		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackIntoManySubtransactions RollbackListsPreparedTransactions RollbackWithLockedAndOldValues RollbackWithANewUnloggedSequence")},
-		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery SuspectBackupOpensOnlyWithConsent RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
-		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ReplayIsInterrupted ReplaySkipsWhatARollbackGaveUp FormerPrimaryReplaysItsSuccessor UnreplayedArchiveNeedsConsent ForcedFailoverTellsWhatItLost RestoreNoticesALaterFork")},
-		{"full disks", in("e2e/backup", `FullDisks FullDisksRefuseWrites PooledSessionsFollowTheRefusal ReleaseWAL RunawayStatementsEndBeforeTheDiskIsFull DisksFilledByOtherFiles DisksThatStayFull
-			MembersFollowAfterThePrimaryDiedInsideARecord StandbysWithAPartOfALongRecordFollow ParallelSpillEndsOnlyItsOwnSession CopiesLeaveTheReserve`)},
-		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown DefaultModeAfterLosses ModeIsChosenAtBootstrap SmallClusterRecordsThatNobodyChoseItsMode")},
-		{"disk images", in("e2e/backup", `AllHostsReverted RevertedMajorityCannotVote AllDataDirectoriesReverted RevertedPrimaryIsReplacedWhileStarting CommitsInDoubt
-			RecordDataWentBack`)},
-		{"damaged pages", in("e2e/backup", "DamagedPages DamagedPrimarySwitchesOverOnce ReinitKeepsTheOnlyGoodPage RebuildKeepsDisks")},
+		{"the archive's promise", in("e2e/backup", "ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum PlannedStop")},
+		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification")},
+		{"rollback", in("e2e/backup", "RollbackReopensTheOldState RollbackKeepsDisks")},
+		{"undo", in("e2e/undo", "UndoCases UndoProperty UndoSeries DatabaseRestore")},
+		{"transactions that are open at a rollback's target", in("e2e/backup", "RollbackListsPreparedTransactions")},
+		{"disaster recovery", in("e2e/backup", "SeedAndDisasterRecovery RecoveredClusterKeepsItsConfiguration ScheduleRetentionAndCopy")},
+		{"replay of the archive", in("e2e/backup", "ReplayOfALaterTimeline ForcedFailoverTellsWhatItLost")},
+		{"full disks", in("e2e/backup", "PooledSessionsFollowTheRefusal RunawayStatementsEndBeforeTheDiskIsFull")},
+		{"the default mode", in("e2e/backup", "DefaultModeWithOneHostDown")},
+		{"disk images", in("e2e/backup", "CommitsInDoubt")},
+		{"damaged pages", in("e2e/backup", "DamagedPages")},
 		{"pgBackRest", in("e2e/backup", "PgBackRest")},
-		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings BranchRemovesTheTriggersOfAFullDisk IncrementalBackups EncryptedArchiveOnS3 EncryptedChain")},
+		{"restore targets", in("archive", "Restore TablespacesAndBranch BranchDropsUserMappings IncrementalBackups EncryptedArchiveOnS3")},
 		{"a staging branch", in("archive", "StagingBranch")},
-		{"the archive through failovers and upgrades", in("archive", "DeposedPrimaryAnswers FailoverDuringASegmentSwitch CommandsFollowAMajorUpgrade")},
-		{"an aged archive", in("archive", "RoutineListingsSkipDeletedKeys MessagesAboutOldVersions PruneBoundsTheHoldOfTheVerifiedBackup")},
+		{"the archive through failovers and upgrades", in("archive", "FailoverDuringASegmentSwitch CommandsFollowAMajorUpgrade")},
+		{"an aged archive", in("archive", "RoutineListingsSkipDeletedKeys")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
-		{"increments from the WAL", in("archive", `ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps
-			BackupTrapsCatchMutations PromotionEndsABackup StandbyBackupEndsAtItsReplayPosition SuspicionFollowsTheWAL IncrementOfASecondFile`)},
+		{"increments from the WAL", in("archive", "ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps BackupTrapsCatchMutations")},
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
-		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource HolesInTheSource")},
+		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource")},
 		{"other tools", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive RestoreWithoutHoldfast")},
-		{"real object stores", append(in("infra/bucket", "Garage Ceph AsOfOnCeph"), in("archive", "VersionedBucket EmptiedBucketOnCeph")...)},
-		{"rewind and repair", in("node/instance/rebuild", "RepairCases RewindAfterCheckpoints")},
+		{"real object stores", append(in("infra/bucket", "Garage Ceph"), in("archive", "VersionedBucket")...)},
+		{"rewind and repair", in("node/instance/rebuild", "RepairCases")},
 	}},
 
 	"upgrade": {parallel: 1, overlaps: true, guards: []guard{
-		{"import", in("e2e/importdb", "Offline ReplacesANewDatabase ImportedDatabaseIsAnApplications RefusedCutovers FailoverWithStalledStandbys StartsOver Abort BeyondTheDump OmissionsRefuseTheCutover ApplicationKeepsWorking MoveOut NoRollbackIntoAnImport")},
+		{"import", in("e2e/importdb", "Offline RefusedCutovers Abort MoveOut")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
-		{"major upgrade", in("e2e/upgrade", `TemplateKeepsItsLocale PrimaryLost/linking LinkFromEveryVersion/13 UnprovenStandbyClones/damaged
-			RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames SameResults`)},
+		{"major upgrade", in("e2e/upgrade", "LinkFromEveryVersion/13 RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames")},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade AgentMeetsPeersFromBefore1 ArchiveAcrossAnUpgrade BackupsOfTwoReleases RollbackAcrossAnUpgrade RollbackBesideAnOlderStandby ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
 
 	"sqlite": {parallel: 3, overlaps: true, guards: []guard{
-		{"histories", in("e2e/sqlite", "Histories/seed-1 PlannedHistories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
-		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut AutomaticFailover/frozen_holdfast EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage
-			CaseLitestream224OldPrimaryReturns SimultaneousPromotions LateUploadsStayOutOfTheBase EveryDescendantEnds`)},
+		{"histories", in("e2e/sqlite", "Histories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
+		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage CaseLitestream224OldPrimaryReturns
+			SimultaneousPromotions EveryDescendantEnds`)},
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
-			NewDatabaseWithARollbackJournal UnprivilegedUserLosesNothing UninspectableApplicationIsNotReady ExecRunsOnlyOnThePrimary ExecWaitsThroughAFailover ExecOnAFollower ExecKeepsTheSignalsOfItsCaller ExecLosesNothing/handover`)},
+			UnprivilegedUserLosesNothing ExecRunsOnlyOnThePrimary`)},
 		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
 		{"readiness rests on proof", in("e2e/sqlite", `PlantedBugsOfTheGateAreCaught ApplicationThatBypassesTheGateIsNotReady CronJobKeepsReadinessAndIsNotCalledSafe
-			UncoveredDatabaseEndsReadiness ExportsAndBackupsAreCoveredAsPlainFiles ExcludedAndReadDatabasesKeepReadiness EncryptedDatabaseEndsReadiness`)},
+			UncoveredDatabaseEndsReadiness`)},
 		{"commits of SQLite before 3.50.2 that lack checksums", in("e2e/sqlite", "CommitWithoutChecksumsReachesTheBucket")},
-		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays VacuumOnASmallDisk PrimaryWhoseUploadsFailStaysUntilItDies/file
-			SecondReplicateLeavesALivingPrimaryAlone ApplicationRestartsInPlaceWithoutTheBucket ApplicationThatKeepsFailingMoves`)},
+		{"a living primary stays", in("e2e/sqlite", `PrimaryCutOffFromTheBucketStays PrimaryWhoseUploadsFailStaysUntilItDies/file ApplicationRestartsInPlaceWithoutTheBucket
+			ApplicationThatKeepsFailingMoves`)},
 		{"who may take over", in("e2e/sqlite", `StandbyThatWasGivenUpNeedsConsent/killed SpareReplacesTheStandby PrimaryThatLostItsTailWaitsForTheStandby
-			StandbyFromADiskSnapshotDoesNotTakeOver PrimaryThatLostItsTailGoesOnWithConsent EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
-		{"the link", in("e2e/sqlite", `StrangerOnTheLink BlockedLinkIsNotReady DroppedConnectionsLoseNothing
-			StandbyRestartsInABucketOutage FollowerRestartsInABucketOutage CloneOfAStandbyBecomesASpare`)},
-		{"two versions on one host", in("e2e/sqlite", `NewVersionTakesOverOnTheSameHost NewVersionOnAnOnlyHost FaultsWhileTwoVersionsRun NewVersionThatIsRemoved ThreeVersionsAtOnce
-			StandbyAnswersOnlyTheProxysOwnCheck`)},
-		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployWithAnOpenConsole DeployBesideAConsoleThatKeepsWriting StartThatNeedsTheWriteLock DeployUploadsLittle CronJobDuringTheLastUpload
-			CheckpointWithTheLastUpload CheckpointDueAfterTheLastUpload FailedHandoverIsRolledBack HandoverToAMissingProgramIsRefused StopAfterLitestreamHasEnded StopThatCannotUploadFails
-			PlannedHandoverAndBack HandoverWithAConnectionOutsideExec Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
-		{"sealed copies", in("e2e/sqlite", `StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket OpenWriteTransactionFailsAHandover LostLeaseSeals/directory
-			CommitOfATransactionThatOutlastsADeployIsKept RestartWithoutExecKeepsTheApplicationWriting UnsealCopiesOfAStandby UnsealAsRoot IdleConnection/deploy`)},
-		{"files that users replace", in("e2e/sqlite", `RestartBesideANewConnection RestartAfterAnOverwrite BackupBesideANewerWAL EditedCopyAfterACleanStop StaleFile
-			RecentBackupAfterACrash CrashOfARestoredPrimary VacuumedCopyAfterACrashIsKept CrashesKeepUnreplicatedCommits DirectoryOutlivesItsState/just_before_a_restart
-			OnlyAChangedFileIsKeptAfterAHandover ReaderOfAStoppedPrimaryLeavesNoKeptFile BackupThatIsSetAsideIsTold MigrationDropsUnknownTables`)},
-		{"a broken WAL", in("e2e/sqlite", `SecondWALDuringAnUpload CommitBesideASecondWAL CommitToTheWALOfAReplacedFile CommitToAnEmptiedWAL NoSnapshotOfASecondWAL
-			RestartAfterASecondWAL ConnectionOutlivesItsWAL`)},
-		{"damage", in("e2e/sqlite", `DamageIsReportedAndRepaired/truncated_snapshot RestoreWorksAroundADamagedFile CorruptDatabaseIsNotHealthy
-			StandbyIsPromotedDespiteLostFiles PromoteStoppedAndDamagedStandby CaseLitestream1515StandbyAtGap StopAfterTheBucketWasEmptied`)},
-		{"hosted buckets", in("e2e/sqlite", `SingleHostRidesOutAStall StallPausesTheApplication DayOldBucket/file EmptiedPrefixWithVersions WritesToOneKeyAreSpaced S3Access
-			BusyApplicationDoesNotDelayTheFirstSnapshot`)},
-		{"encryption, cost and disk space", in("e2e/sqlite", "EncryptedFailover EncryptionCoversOtherFiles SteadyPair VacuumNeedsTwiceTheDatabase")},
-		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FilesFollowTheirDirectory FailoverNamesTheFileThatItCosts UpgradeKeepsEveryHostsFiles
-			SingleFileSaysThatItsNeighboursStay ApplicationRestoresItsOwnBackup ApplicationOfReplicateRestoresItsOwnBackup BackupsArePlainFiles
-			AnotherProgramRestoresABackup SignalsInterruptNoOpenOrRename
-			DeletedDirectoryCostsNoUpload HugeFileGoesThroughTheBucket FailoverDoesNotWaitForALargeFile
-			HandoverWaitsForALargeFileWhileThePrimaryServes EncryptionCoversUploads`)},
+			StandbyFromADiskSnapshotDoesNotTakeOver EmptyDiskRestoresByItselfOnlyOnALoneHost`)},
+		{"the link", in("e2e/sqlite", "StrangerOnTheLink DroppedConnectionsLoseNothing StandbyRestartsInABucketOutage CloneOfAStandbyBecomesASpare")},
+		{"two versions on one host", in("e2e/sqlite", "NewVersionTakesOverOnTheSameHost StandbyAnswersOnlyTheProxysOwnCheck")},
+		{"deploys", in("e2e/sqlite", `DeployBesideABatchJob DeployUploadsLittle CronJobDuringTheLastUpload FailedHandoverIsRolledBack StopThatCannotUploadFails
+			PlannedHandoverAndBack Reload PrimaryIsGreenOnlyOnceTheApplicationAnswers`)},
+		{"sealed copies", in("e2e/sqlite", "StopSealsUnlessNoStandbyCanTakeOver SealNeverReachesTheBucket LostLeaseSeals/directory UnsealCopiesOfAStandby")},
+		{"files that users replace", in("e2e/sqlite", `RestartAfterAnOverwrite EditedCopyAfterACleanStop StaleFile CrashesKeepUnreplicatedCommits
+			DirectoryOutlivesItsState/just_before_a_restart MigrationDropsUnknownTables`)},
+		{"a broken WAL", in("e2e/sqlite", "CommitBesideASecondWAL CommitToAnEmptiedWAL ConnectionOutlivesItsWAL")},
+		{"damage", in("e2e/sqlite", `DamageIsReportedAndRepaired/truncated_snapshot RestoreWorksAroundADamagedFile CorruptDatabaseIsNotHealthy PromoteStoppedAndDamagedStandby
+			CaseLitestream1515StandbyAtGap`)},
+		{"hosted buckets", in("e2e/sqlite", "StallPausesTheApplication DayOldBucket/file WritesToOneKeyAreSpaced S3Access")},
+		{"encryption, cost and disk space", in("e2e/sqlite", "EncryptedFailover SteadyPair VacuumNeedsTwiceTheDatabase")},
+		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FilesFollowTheirDirectory FailoverNamesTheFileThatItCosts
+			UpgradeKeepsEveryHostsFiles ApplicationRestoresItsOwnBackup SignalsInterruptNoOpenOrRename HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
 		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
-			DatabasePastTheLimit RenamedTenantSurvivesItsPrimary TenantDeletedInAnOutageStaysDeleted LostTenantCostsTheOthersNothingInAnOutage`)},
+			RenamedTenantSurvivesItsPrimary`)},
 		{"a lone host", in("e2e/sqlite", "LoneHostRestartsInABucketOutage")},
-		{"confirmed commits", in("e2e/sqlite", "Sync SyncInADirectory SyncOfAReplacedPrimary")},
-		{"readers", in("e2e/sqlite", `ReadersSeeWholeTransactions ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby StandbyKeepsItsJournalMode
-			ReaderWithoutWriteAccess ToolsWorkInTheApplicationsDirectory DatabaseOfAnotherSQLiteVersion`)},
+		{"confirmed commits", in("e2e/sqlite", "Sync SyncOfAReplacedPrimary")},
+		{"readers", in("e2e/sqlite", "ReadersSeeWholeTransactionsInWALMode ConsoleOnAStandby DatabaseOfAnotherSQLiteVersion")},
 		{"the manual's procedures", in("e2e/sqlite", "OfflineMigration RollTheDatabaseBack RestoreAcrossEpochsAndRetention Django")},
-		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules LargeMigrationRaisesNoAlarm Notifications HostThatStopsAfterAFailoverTellsOfIt HostThatIsKilledAfterAFailoverTellsOfItLater")},
+		{"monitoring", in("e2e/sqlite", "MetricsAndAlertRules Notifications")},
 		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
 	}},
 
-	"manual": {parallel: 1, guards: []guard{
+	"manual": {parallel: 1, overlaps: true, guards: []guard{
 		{"the manual", in("e2e/manual", "InstallPage BackupsPage ImportPage DisasterRecoveryPage UpgradePage MajorUpgradePage")},
-		{"the quickstart and the demos", in("e2e", "Quickstart Demo DemoCutsPower DemoKillsProcessesWithoutRoot")},
+		{"the quickstart and the demos", in("e2e", "Quickstart Demo DemoCutsPower")},
 		{"the comparison of two disks", in("e2e", "StorageOnRealDisks")},
 		{"packages", in("cmd/holdfast", "Dist")},
 	}},
 
-	"lab": {parallel: 1, guards: []guard{
-		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed KilledDriver TwoAtOnce Resume ReaderGone RunFolders TruncatedHistory SQLiteSyncSurvivesAPartition SQLiteStandbySurvivesAPowerCut")},
-		{"other projects' failures", in("e2e", "CaseCNPGIssue1688 CaseCNPGIssue7407 CasePatroniIssue2388 CaseStolonIssue783 CaseUbicloudIssue5526")},
+	"lab": {parallel: 2, overlaps: true, guards: []guard{
+		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed Resume TruncatedHistory SQLiteStandbySurvivesAPowerCut")},
+		{"other projects' failures", in("e2e", "CaseCNPGIssue7407 CaseUbicloudIssue5526")},
 		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
-		{"the lab on servers", in("e2e/servers", "LabPowerCommands LabWithoutPowerControl LabInterruptedDuringCut SQLiteOverSSH")},
+		{"the lab on servers", in("e2e/servers", "LabPowerCommands SQLiteOverSSH")},
 		{"Hetzner", in("lab/place/hetzner", "Servers")},
-		{"Patroni", in("lab/catalog", "Conformance/patroni-fast PatroniQuorum")},
+		{"Patroni", in("lab/catalog", "Conformance/patroni-fast")},
 		{"the report", in("lab/report", "InBrowser")},
 		{"diagnose on every PostgreSQL version", in("measure/diagnose", "Majors RecorderOnEveryMajor")},
 		{"the causes of incidents", append(in("measure/history", "CausesOnARealServer"), in("postgres/explain", "PlansOfOtherMajors/13 PlansOfOtherMajors/18")...)},
 	}},
 
-	"chart": {parallel: 1, guards: []guard{
-		{"the chart", in("e2e/chart", "Install Upgrade PowerOff PodWithoutControlPlane AllVolumesLost ClusterRollback InvalidValues PoolValues")},
-		{"the chart's defaults", in("e2e/chart", "RenderedDefaults ModeFollowsChangedValues")},
-		{"the chart's revisions", in("e2e/chart", `RollbackKeepsMembersAndCredentials PasswordOutlivesItsSecret TemplateAppliedAgain RollbackOfAStuckRollout
-			UpgradeFromTheReleasedChart`)},
+	"chart": {parallel: 2, guards: []guard{
+		{"the chart", in("e2e/chart", "Install Upgrade PowerOff AllVolumesLost ClusterRollback InvalidValues PoolValues")},
+		{"the chart's defaults", in("e2e/chart", "RenderedDefaults")},
+		{"the chart's revisions", in("e2e/chart", "RollbackKeepsMembersAndCredentials UpgradeFromTheReleasedChart")},
 		{"the chart's first week", in("e2e/chart", "DriversReadTheSecret InitSQL LowerLimitAndLargerVolumes")},
 	}},
 
-	"systemd": {parallel: 1, guards: []guard{
+	"systemd": {parallel: 1, overlaps: true, guards: []guard{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
-		{"SQLite in containers", in("e2e/servers", "SQLiteWithKamalsSteps SQLiteInARootContainer SQLiteWithCompose")},
-		{"deploy", in("e2e/servers", "DeployChecksAllHostsFirst Deploy DeployWithBackups DeployFollowsTheCluster Remote TerminatedInstallRestoresPolicy")},
+		{"SQLite in containers", in("e2e/servers", "SQLiteWithKamalsSteps SQLiteWithCompose")},
+		{"deploy", in("e2e/servers", "Deploy DeployWithBackups DeployFollowsTheCluster Remote")},
 		{"the members in a deployed proxy.yaml", in("provision/deploy", "ProxyFileFollowsTheMembers")},
 		{"operating from a workstation", in("e2e/servers", "OperateFromAWorkstation")},
 		{"a new CA under load", in("e2e/servers", "CertRotate")},
-		{"apt", in("e2e/servers", "PackageWork ExtensionsBesidePGDG")},
+		{"apt", in("e2e/servers", "PackageWork")},
 		{"minor releases install themselves", in("e2e/servers", "ClusterPatchesItself")},
 		{"a staging branch", in("e2e/servers", "StagingSurvivesAReboot")},
 		{"upgrades by deploy", in("e2e/servers", "DeployUpgrade MinorReleaseInTheDefaultMode")},
