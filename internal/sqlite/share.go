@@ -12,7 +12,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/sqlite/guard"
 	"github.com/holdfast-db/holdfast/internal/sqlite/guest"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 	"github.com/holdfast-db/holdfast/internal/sys/wait"
 )
@@ -30,7 +29,7 @@ func (n *node) prepareSharing(ctx context.Context) {
 		return h.Role == replica.RoleStandby && (h.Ready || h.Restoring)
 	})
 	n.host.Guest = guest.New(guest.Config{
-		Identity: n.identity(), Log: n.host.Log, Async: n.host.Async, HealthURL: n.host.HealthURL, StopTimeout: n.host.StopTimeout, MaxPause: primary.MaxPause, Precede: n.host.Precede,
+		Identity: n.identity(), Log: n.host.Log, Async: n.host.Async, HealthURL: n.host.HealthURL, StopTimeout: n.host.StopTimeout, MaxPause: n.host.MaxPause, Precede: n.host.Precede,
 		Spec: guard.Spec{Command: n.host.Exec, Environ: n.host.Environ, Stdin: n.host.Stdin, Stdout: n.host.Stdout, Stderr: n.host.Stderr},
 		Welcomed: func(w guest.Welcome) {
 			ownNetwork := w.Network != n.host.Guest.Network // otherwise the ports are the holder's until it ends

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
+	"github.com/holdfast-db/holdfast/internal/sqlite/host"
 	"github.com/holdfast-db/holdfast/internal/sqlite/replica"
 )
 
@@ -113,7 +113,7 @@ func TestPauseEndsWithAKillAndASeal(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			route(healthy, h)
 		} else {
-			time.Sleep(primary.MaxPause)
+			time.Sleep(host.DefaultMaxPause)
 		}
 		time.Sleep(10 * time.Second)
 		w.do(func() {

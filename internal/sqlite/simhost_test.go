@@ -134,7 +134,7 @@ func (h *simHost) powerOn() {
 
 func (b *boot) run(owner replica.Owner) {
 	n := &node{host: &host.Host{Disk: simDisk{b}, Clock: b.clock}, promotions: make(chan standby.Request)}
-	n.host.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, Retention: time.Hour, FenceAfter: failover.MinLease, Stretch: true, Exec: "application", Async: b.async}
+	n.host.Settings = host.Settings{Interval: simInterval, MaxLag: time.Minute, Retention: time.Hour, FenceAfter: failover.MinLease, Stretch: true, MaxPause: host.DefaultMaxPause, Exec: "application", Async: b.async}
 	n.options.policy = b.policy()
 	n.host.Automatic = n.options.policy == role.Run
 	if b.manual {

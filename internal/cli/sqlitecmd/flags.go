@@ -70,6 +70,8 @@ func (f *sqliteFlags) registerService(cmd *cobra.Command) {
 	flags.DurationVar(&f.Retention, "retention", 14*24*time.Hour, "how far back a restore can go; older epochs are deleted")
 	flags.DurationVar(&f.FenceAfter, "fence-after", f.FenceAfter, "stop the application when it has neither the bucket nor a standby for this long, or never if 0; more also slows a failover")
 	flags.DurationVar(&f.StopTimeout, "stop-timeout", host.DefaultStopTimeout, "time that the application gets between SIGTERM and SIGKILL")
+	flags.DurationVar(&f.MaxPause, "max-pause", host.DefaultMaxPause, "for tests: time after which a paused application is killed")
+	flags.Lookup("max-pause").Hidden = true
 	flags.StringVar(&f.Listen, "listen", "", "`address` for /health, /primary, /sync and /metrics, such as 127.0.0.1:7481")
 	flags.StringVar(&f.PeerAddress, "peer-address", "", "`host:port` at which the other hosts reach this one, or a range of ports (default: $HOLDFAST_PEER_ADDRESS, or each of its addresses)")
 	flags.BoolVar(&f.Async, "async", false, "let commits wait for no standby, and take over even if that loses some; give it on every host")

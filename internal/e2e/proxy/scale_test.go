@@ -188,7 +188,9 @@ func TestFullPoolAdmitsTenantsTogether(t *testing.T) {
 	defer mustQuery(t, dba, "ROLLBACK")
 	blocked.Go(func() { visitAll(5, 5, "dbname=locked user=tenant%d") })
 	c.Eventually("five logins at once", func() error {
-		if got := n.Exec("postgres", "SELECT count(*) FROM pg_locks WHERE NOT granted"); got != "5" {
+		// The agent's own logins wait too. Only its title names the user of a backend that is still starting.
+		const tenants = `SELECT count(*) FROM pg_locks WHERE NOT granted AND position(' tenant' IN pg_read_binary_file('/proc/' || pid || '/cmdline', 0, 200, true)) > 0`
+		if got := n.Exec("postgres", tenants); got != "5" {
 			return errors.New(got)
 		}
 		return nil

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -219,13 +218,13 @@ func TestLostLeaseSeals(t *testing.T) {
 	for layout, files := range map[string][]string{"file": fourFiles[:1], "directory": fourFiles[:2]} {
 		t.Run(layout, func(t *testing.T) {
 			f := onS3(t, s3test.Start).fleet(files...)
+			f.flags = append(f.flags, "--max-pause=5s")
 			hosts := f.start(2)
 			a := hosts[0]
 			y := f.withForeignWriters()
 			f.outage(0, func() {
 				defer f.cutLinks()()
 				a.logged("paused the application")
-				time.Sleep(primary.MaxPause)
 				a.answers("/health", 503, "no_role").logged(sealedLog)
 				for _, name := range files {
 					a.beside(name).refusesWrites()

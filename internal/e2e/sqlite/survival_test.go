@@ -14,7 +14,6 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/holdfast-db/holdfast/internal/sqlite/primary"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -53,15 +52,12 @@ func TestEveryDescendantEnds(t *testing.T) {
 			h.logged("guard process was killed")
 		},
 		"holdfast is stopped": func(h *host) { h.stop() },
-		"holdfast is frozen": func(h *host) {
-			h.check(h.cmd.Process.Signal(syscall.SIGSTOP))
-			time.Sleep(primary.MaxPause)
-		},
+		"holdfast is frozen":  func(h *host) { h.check(h.cmd.Process.Signal(syscall.SIGSTOP)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := onDirectory(t).fleet("app.db")
 			h := f.add()
-			h.automatic("--stop-timeout=200ms", "--fence-after=5s", "--exec", `(trap "" TERM; setsid `+f.application(h)+" &); sleep 1000")
+			h.automatic("--stop-timeout=200ms", "--fence-after=5s", "--max-pause=2s", "--exec", `(trap "" TERM; setsid `+f.application(h)+" &); sleep 1000")
 			worker := f.commit().pid
 			h.logged("application started")
 			h.logged("cannot guarantee that the application stops")

@@ -11,6 +11,9 @@ import (
 // LagMargin is what the default MaxLag adds to the interval.
 const LagMargin = 5 * time.Second
 
+// DefaultMaxPause is how long an application stays paused under `run`. Until then the file is not sealed, although another host may have taken over.
+const DefaultMaxPause = 2 * time.Minute
+
 // Settings are the options that hold for a host, whichever file is concerned.
 type Settings struct {
 	Interval    time.Duration // between uploads, and between a standby's polls
@@ -18,6 +21,7 @@ type Settings struct {
 	Retention   time.Duration
 	FenceAfter  time.Duration       // stop the application when the bucket is unreachable this long; 0 never
 	Stretch     bool                // FenceAfter is the default, which a slow bucket lengthens and a lone host does without
+	MaxPause    time.Duration       // from the end of the lease to the application's kill, under `run`
 	PeerAddress string              // at which the other hosts reach this one; optional
 	Async       bool                // its commits wait for no standby, and it takes over even if that loses some
 	StopTimeout time.Duration       // from SIGTERM to SIGKILL

@@ -16,8 +16,6 @@ import (
 )
 
 const (
-	// MaxPause is how long an application stays paused under `run`. Until then the file is not sealed, although another host may have taken over.
-	MaxPause = 2 * time.Minute
 	// briefPause is the length up to which a pause is an ordinary delay, as when the standby is given up.
 	briefPause = 2 * time.Second
 	pausePoll  = 250 * time.Millisecond

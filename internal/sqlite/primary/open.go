@@ -87,7 +87,7 @@ func (p *Primary) runNewEpoch(ctx context.Context, history replica.History, e pl
 func newPrimary(h *host.Host) *Primary {
 	var maxPause time.Duration
 	if h.Automatic { // the other commands exit at the end of the lease
-		maxPause = MaxPause
+		maxPause = h.MaxPause
 	}
 	p := &Primary{host: h, Lease: child.NewLease(h.Clock, maxPause), renewNow: routine.NewSignal()}
 	p.app.reloads, p.guests = make(chan chan<- restart), guest.NewGuests(h.Dir, p.Lease, h.Log)
