@@ -25,7 +25,7 @@ func newClusterJoinCmd(env command.Env) *cobra.Command {
 		Short: "Add a member to a running cluster",
 		Long: "Write the node.yaml and certificate of a new member into DIR, the output of `holdfast cluster init`.\n" +
 			"Run it on the machine that has the CA key; no host is contacted. When the new agent starts, it joins\n" +
-			"the cluster, clones the primary and becomes a standby. The other members need no change or restart.\n\n" +
+			"the cluster, copies the data and becomes a standby. The other members need no change or restart.\n\n" +
 			"Paths, ports and settings are copied from another node.yaml in DIR, or from --from. `holdfast cluster\n" +
 			"deploy` then installs the member, with the running cluster's archive and notify sections.",
 		Example: "  holdfast cluster join orders --node d=10.0.0.4 --node e=10.0.0.5\n  holdfast cluster join orders --node w=10.0.0.9,witness",

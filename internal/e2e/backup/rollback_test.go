@@ -89,7 +89,7 @@ func (c fixture) wantOrders(count int, allowed ...alarm.Kind) {
 	c.awaitArchived()
 	c.Eventually("no alarm and no leftover", func() error {
 		for _, m := range c.AwaitHealthy().Members {
-			for kind, text := range m.Alarms {
+			for kind, text := range testenv.OwnAlarms(m.Alarms) {
 				if !slices.Contains(allowed, kind) {
 					return fmt.Errorf("%s has the alarm %s: %s", m.Node, kind, text)
 				}

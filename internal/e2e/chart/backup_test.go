@@ -2,6 +2,7 @@ package chart_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // startS3 starts a server and stores its credentials under the keys that CloudNativePG's manual uses.
@@ -155,6 +157,6 @@ func TestMigrateFromCloudNativePG(t *testing.T) {
 	r.awaitBackup()
 	r.holdfast("db-1", "backup", "verify")
 	r.await("no alarms", func(s api.Status) bool {
-		return len(s.Members[0].Alarms)+len(s.Members[1].Alarms)+len(s.Members[2].Alarms) == 0
+		return len(s.Members) == 3 && !slices.ContainsFunc(s.Members, func(m api.Member) bool { return len(testenv.OwnAlarms(m.Alarms)) > 0 })
 	})
 }

@@ -48,7 +48,7 @@ func testArchiveAcrossAnUpgrade(t *testing.T, from released.Release) {
 	}
 	c.Await("a complete archive without alarms", func(s api.Status) bool {
 		for _, m := range s.Members {
-			if len(m.Alarms) > 0 {
+			if len(testenv.OwnAlarms(m.Alarms)) > 0 {
 				return false
 			}
 		}

@@ -109,7 +109,7 @@ func play(t *testing.T, p program, played scenario) outcome {
 	}
 	f.logs = h.dir
 	f.text += fmt.Sprintf("\nThe load average is %.1f, and of the last minute the machine stood still for %s.\nLogs: %s\nReplay: make history STEPS='%s'",
-		loadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, played.through(h.done))
+		testenv.LoadAverage(), stood(time.Now().Add(-time.Minute)).Round(time.Millisecond), h.dir, played.through(h.done))
 	fmt.Fprintln(h.log, f)
 	h.keepEvidence()
 	return result

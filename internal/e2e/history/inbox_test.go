@@ -8,7 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/infra/notify"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // inbox is the webhook that receives the cluster's notifications.
@@ -42,9 +44,9 @@ func (in *inbox) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	open := in.open()
 	m.Events = slices.DeleteFunc(m.Events, func(e notify.PayloadEvent) bool {
 		_, counted := open[e.Key]
-		excused := e.Kind == overloaded && !counted && (e.State == notify.Resolved || machineIsOverloaded())
+		excused := e.Kind == alarm.Overloaded && !counted && (e.State == notify.Resolved || testenv.MachineIsOverloaded())
 		if excused {
-			in.excuse(alarmUp(overloaded), e.Text)
+			in.excuse(alarmUp(string(alarm.Overloaded)), e.Text)
 		}
 		return excused
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
 	"github.com/holdfast-db/holdfast/internal/node/api"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // lingeringAlarms report something that has happened, and end by themselves only after an hour.
@@ -16,8 +17,8 @@ var lingeringAlarms = []alarm.Kind{"wait-cancelled", amnesiac}
 
 // trueAlarms returns the alarms that a healthy cluster may rightly have.
 func trueAlarms() []alarm.Kind {
-	if machineIsOverloaded() {
-		return append([]alarm.Kind{overloaded}, lingeringAlarms...)
+	if testenv.MachineIsOverloaded() {
+		return append([]alarm.Kind{alarm.Overloaded}, lingeringAlarms...)
 	}
 	return lingeringAlarms
 }

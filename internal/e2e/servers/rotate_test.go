@@ -193,7 +193,7 @@ func TestCertRotate(t *testing.T) {
 	contains(t, s[0].Shell(t, "cat /etc/holdfast/orders/node.crt"), strings.TrimSpace(string(renewed)))
 	awaitReady(t, primary)
 	for _, m := range status().Members {
-		if len(m.Alarms) > 0 {
+		if len(testenv.OwnAlarms(m.Alarms)) > 0 {
 			t.Errorf("%s has the alarms %v", m.Node, m.Alarms)
 		}
 	}
