@@ -244,7 +244,7 @@ func releasedChart(t *testing.T, old released.Release) (chart, image string) {
 
 func TestUpgradeFromTheReleasedChart(t *testing.T) {
 	t.Parallel()
-	oldChart, oldImage := releasedChart(t, released.V1)
+	oldChart, oldImage := releasedChart(t, released.Rolling()[0])
 	eachApplyMode(t, func(t *testing.T, serverSide string) {
 		r := newRelease(t, "db")
 		newImage := r.image

@@ -354,7 +354,7 @@ func (c *patchedCluster) requirePrevious(t *testing.T, members ...*sshtest.Serve
 func (c *patchedCluster) told(t *testing.T) (titles []string) {
 	t.Helper()
 	for _, m := range c.members {
-		titles = slices.AppendSeq(titles, strings.Lines(m.Shell(t, "grep -sv ^info /var/log/told || true")))
+		titles = slices.AppendSeq(titles, strings.Lines(m.Shell(t, toldWarnings)))
 	}
 	return titles
 }

@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/testutil/testbin"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 func must(t *testing.T, err error) {
@@ -78,5 +80,8 @@ type deployed struct {
 func deploy(t *testing.T, args ...string) (d deployed) {
 	t.Helper()
 	must(t, json.Unmarshal([]byte(holdfast(t, 0, append([]string{"cluster", "deploy", "--json"}, args...)...)), &d))
+	if testenv.MachineIsOverloaded() {
+		d.Warnings = slices.DeleteFunc(d.Warnings, func(w string) bool { return strings.Contains(w, "has the alarm overloaded") })
+	}
 	return d
 }

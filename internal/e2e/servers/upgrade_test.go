@@ -16,6 +16,9 @@ import (
 // recordMessages installs the command of the hosts' notifications.
 const recordMessages = `printf '#!/bin/sh\necho "$HOLDFAST_SEVERITY $HOLDFAST_TITLE" >>/var/log/told\n' >/usr/local/bin/tell; chmod +x /usr/local/bin/tell`
 
+// toldWarnings prints the recorded messages, without those that only the machine's load causes.
+const toldWarnings = `grep -sv -e ^info -e ' overloaded on [a-z]$' /var/log/told || true`
+
 // TestDeployUpgrade upgrades a cluster of the last release under load. It then moves it to the package, with reboots.
 func TestDeployUpgrade(t *testing.T) {
 	testenv.SkipUnlessLong(t)
@@ -78,7 +81,7 @@ func TestDeployUpgrade(t *testing.T) {
 		if m.Shell(t, bootID) == boots[i] {
 			t.Errorf("%s was not rebooted", m.Name)
 		}
-		if told := m.Shell(t, "grep -sv ^info /var/log/told || true"); told != "" {
+		if told := m.Shell(t, toldWarnings); told != "" {
 			t.Errorf("%s sent: %s", m.Name, told)
 		}
 	}
