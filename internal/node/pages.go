@@ -81,6 +81,7 @@ func (p *pageLink) state() pagecheck.State {
 	v := p.obs.Latest()
 	known := len(v.ClusterState.Nodes) > 0 // until then it would seem to have no peers to differ from
 	st := pagecheck.State{Timeline: v.ClusterState.Timeline, Chain: v.ClusterState.Chain, End: v.Postgres.End, Primary: v.Open, Running: known && v.Postgres.Running && !v.Postgres.Foreign}
+	st.Rebuilding = v.Recloning
 	if v.Postgres.Exists {
 		st.Incarnation = v.Postgres.Incarnation
 	}

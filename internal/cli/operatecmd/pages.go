@@ -236,6 +236,10 @@ Exit code 3 means that some pages have no good copy on a running member.`,
 				if err != nil {
 					return err
 				}
+				if out.Repair.Rebuilding {
+					fmt.Fprintf(env.Stdout, "%s is being rebuilt, which replaces its damaged pages. If you have fenced it, run `holdfast unfence %[1]s`.\n", target.Node)
+					return nil
+				}
 				sum = pagecheck.Repair{Replaced: sum.Replaced + out.Repair.Replaced, Left: sum.Left + out.Repair.Left, Next: out.Repair.Next}
 			}
 			fmt.Fprintf(env.Stdout, "Pages replaced on %s: %d. Run `holdfast unfence %[1]s`.\n", target.Node, sum.Replaced)

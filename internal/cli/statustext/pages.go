@@ -155,6 +155,8 @@ func damageProcedure(s api.Status) string {
 		why = "No other member has a copy. REINDEX a damaged index. For a table, restore the latest backup and its WAL, as " + PagesManual + " describes."
 	case len(damaged) == 0:
 		return ""
+	case damaged[0].State == api.StateCloning:
+		why = damaged[0].Node + " is being rebuilt, which replaces its damaged pages."
 	case s.Paused || damaged[0].InS && len(s.S) <= s.K:
 		why = damaged[0].Node + " is not rebuilt automatically while failover is paused or commits need it. Repair it in place; commits may wait while it is fenced."
 		steps = repair(damaged[0].Node)

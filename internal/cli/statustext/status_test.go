@@ -47,3 +47,12 @@ func TestRenderStatus(t *testing.T) {
 		}
 	}
 }
+
+func TestNoRepairIsOfferedDuringARebuild(t *testing.T) {
+	damaged := api.Member{Node: "b", Role: api.RoleStandby, State: api.StateCloning}
+	damaged.Pages, damaged.Copying = &api.PageStatus{More: true}, &api.Copy{}
+	got := damageProcedure(api.Status{Primary: "a", Members: []api.Member{{Node: "a", Role: api.RolePrimary}, damaged}})
+	if want := "\nb is being rebuilt, which replaces its damaged pages.\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -21,6 +21,8 @@ type Repair struct {
 	// Left counts the damaged pages for which no member has the right version.
 	Left int    `json:"left"`
 	Next Cursor `json:"next,omitzero"` // where to continue; zero at the end
+	// Rebuilding says that the member replaces its whole directory, so there is nothing to repair.
+	Rebuilding bool `json:"rebuilding,omitempty"`
 }
 
 const (
@@ -30,6 +32,9 @@ const (
 
 // repair replaces the damaged pages from the cursor on with other members' copies.
 func (s *Service) repair(ctx context.Context, from Cursor) (r Repair, err error) {
+	if s.State().Rebuilding {
+		return Repair{Rebuilding: true}, nil
+	}
 	if err := wait.Retry(ctx, 3*time.Second, 100*time.Millisecond, s.checkFenced); err != nil {
 		return r, err
 	}

@@ -37,6 +37,7 @@ type State struct {
 	Serving     bool // it accepts writes or streams, so its pages belong to the cluster's history
 	Primary     bool
 	Fenced      bool // and stopped, without WAL that the cluster lacks
+	Rebuilding  bool // its directory is being replaced
 	Peers       []Peer
 }
 

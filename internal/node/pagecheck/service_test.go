@@ -14,3 +14,11 @@ func TestOnlyACertainFindingIsProven(t *testing.T) {
 		}
 	}
 }
+
+// The automatic rebuild can begin between a person's look at the status and their repair.
+func TestRepairDuringARebuildHasNothingToDo(t *testing.T) {
+	s := &Service{Options: Options{State: func() State { return State{Rebuilding: true} }}}
+	if got, err := s.repair(t.Context(), Cursor{}); err != nil || got != (Repair{Rebuilding: true}) {
+		t.Errorf("got %+v, %v", got, err)
+	}
+}
