@@ -15,10 +15,12 @@ type guard struct {
 
 // part is a piece of `make test-all`. Its packages start in the order of their first mention.
 type part struct {
-	parallel int  // how many parallel tests of one program run at once
-	overlaps bool // each test of guards can run in a process of its own, beside any other
-	guards   []guard
-	alone    []guard // these need a machine at rest or overload it, so they run last and one at a time
+	parallel int // how many parallel tests of one program run at once
+	// perCPU, if set, runs each test of guards in a process of its own, and at most so many for each CPU. A cluster's agents
+	// take CPU time for each second that they run, and have precedence, so more clusters than CPUs only starve their servers.
+	perCPU int
+	guards []guard
+	alone  []guard // these need a machine at rest or overload it, so they run last and one at a time
 }
 
 // in returns the ids of a package's tests. The names are separated by white space, and lack the prefix Test.
@@ -31,7 +33,7 @@ func in(pkg, names string) (ids []string) {
 
 // runs returns the arguments of each go test that the part needs, after the tests that overlap.
 func (p part) runs(flags []string) (runs [][]string) {
-	if !p.overlaps {
+	if p.perCPU == 0 {
 		runs = append(runs, slices.Concat(flags, []string{"-parallel", strconv.Itoa(p.parallel)}, goTestArgs(p.guards)))
 	}
 	if len(p.alone) > 0 {

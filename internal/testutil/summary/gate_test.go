@@ -80,11 +80,11 @@ func TestPartRunsAndRequiresItsTests(t *testing.T) {
 		if c.alone != "" {
 			p.alone = []guard{{"rest", in(sample, c.alone)}}
 		}
-		for _, p.overlaps = range []bool{false, true} {
+		for _, p.perCPU = range []int{0, 1} {
 			parts["sample"] = p
 			var out strings.Builder
 			if code := run(t.Context(), []string{"-part", "sample", "--", "-vet=off"}, &out); code != c.code {
-				t.Errorf("%+v, overlapping %t: exit code %d:\n%s", c, p.overlaps, code, &out)
+				t.Errorf("%+v, %d for each CPU: exit code %d:\n%s", c, p.perCPU, code, &out)
 			}
 			contains(t, out.String(), c.text)
 		}

@@ -63,7 +63,7 @@ func run(ctx context.Context, args []string, out io.Writer) int {
 	defer events.Close()
 
 	began, r := time.Now(), newResults(out)
-	if chosen.overlaps {
+	if chosen.perCPU > 0 {
 		if err := chosen.overlap(ctx, flags.Args(), r, events); err != nil {
 			r.errors = append(r.errors, err.Error())
 		}

@@ -25,8 +25,6 @@ const (
 	admitPeriod = 2 * time.Second
 	// minIdleCPUs must have been idle during that period.
 	minIdleCPUs = 0.5
-	// testsPerCPU bounds the load if all waiting tests resume together.
-	testsPerCPU = 3
 )
 
 // job is one top-level test, or some of its subtests.
@@ -124,7 +122,7 @@ func (p part) overlap(ctx context.Context, flags []string, r *results, log io.Wr
 		case <-admit:
 			before := idle
 			idle = idleSeconds()
-			hasRoom := idle-before >= minIdleCPUs*admitPeriod.Seconds() && len(running) < testsPerCPU*runtime.NumCPU()
+			hasRoom := idle-before >= minIdleCPUs*admitPeriod.Seconds() && len(running) < p.perCPU*runtime.NumCPU()
 			if hasRoom && len(waiting) > 0 {
 				startNext()
 			}

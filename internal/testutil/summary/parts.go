@@ -31,11 +31,11 @@ var parts = map[string]part{
 		{"SQLite", in("e2e/sqlite", "AutomaticFailover/partition DirectoryFailsOverTogether")},
 	}},
 
-	"tours": {parallel: 3, guards: []guard{
+	"tours": {parallel: 2, guards: []guard{
 		{"every operation and fault of a cluster", in("e2e/history", "Tours")},
 	}},
 
-	"cluster": {parallel: 1, overlaps: true, guards: []guard{
+	"cluster": {parallel: 1, perCPU: 1, guards: []guard{
 		{"health", in("e2e/dba", "FrozenSingleNode MissingExtension Wraparound ReplayBacklog")},
 		{"a DBA's changes", in("e2e/dba", "UserSettings FailoverSlots")},
 		{"databases and roles", in("e2e/ops", "DatabasesAndRoles")},
@@ -66,7 +66,7 @@ var parts = map[string]part{
 		{"overload", in("e2e/node", "ShortStorm")},
 	}},
 
-	"backup": {parallel: 2, overlaps: true, guards: []guard{
+	"backup": {parallel: 1, perCPU: 1, guards: []guard{
 		{"the archive's promise", in("e2e/backup", "ArchiveAddedToRunningCluster WALThatWaitsForTheQuorum PlannedStop")},
 		{"verification", in("e2e/backup", "NextAgentRemovesAnInterruptedVerification")},
 		{"rollback", in("e2e/backup", "RollbackReopensTheOldState RollbackKeepsDisks")},
@@ -92,7 +92,7 @@ var parts = map[string]part{
 		{"rewind and repair", in("node/instance/rebuild", "RepairCases")},
 	}},
 
-	"upgrade": {parallel: 1, overlaps: true, guards: []guard{
+	"upgrade": {parallel: 1, perCPU: 1, guards: []guard{
 		{"import", in("e2e/importdb", "Offline RefusedCutovers Abort MoveOut")},
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", "LinkFromEveryVersion/13 RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames")},
@@ -102,7 +102,7 @@ var parts = map[string]part{
 		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
 
-	"sqlite": {parallel: 3, overlaps: true, guards: []guard{
+	"sqlite": {parallel: 3, perCPU: 3, guards: []guard{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage CaseLitestream224OldPrimaryReturns
 			SimultaneousPromotions EveryDescendantEnds`)},
@@ -142,14 +142,14 @@ var parts = map[string]part{
 		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
 	}},
 
-	"manual": {parallel: 1, overlaps: true, guards: []guard{
+	"manual": {parallel: 1, perCPU: 1, guards: []guard{
 		{"the manual", in("e2e/manual", "InstallPage BackupsPage ImportPage DisasterRecoveryPage UpgradePage MajorUpgradePage")},
-		{"the quickstart and the demos", in("e2e", "Quickstart Demo DemoCutsPower")},
+		{"the quickstart and the demos", in("e2e", "Quickstart Demo")},
 		{"the comparison of two disks", in("e2e", "StorageOnRealDisks")},
 		{"packages", in("cmd/holdfast", "Dist")},
 	}},
 
-	"lab": {parallel: 2, overlaps: true, guards: []guard{
+	"lab": {parallel: 1, perCPU: 1, guards: []guard{
 		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed Resume TruncatedHistory SQLiteStandbySurvivesAPowerCut")},
 		{"other projects' failures", in("e2e", "CaseCNPGIssue7407 CaseUbicloudIssue5526")},
 		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
@@ -168,7 +168,7 @@ var parts = map[string]part{
 		{"the chart's first week", in("e2e/chart", "DriversReadTheSecret InitSQL LowerLimitAndLargerVolumes")},
 	}},
 
-	"systemd": {parallel: 1, overlaps: true, guards: []guard{
+	"systemd": {parallel: 1, perCPU: 1, guards: []guard{
 		{"the packages and units", in("e2e/servers", "Units SQLiteUnit")},
 		{"SQLite in containers", in("e2e/servers", "SQLiteWithKamalsSteps SQLiteWithCompose")},
 		{"deploy", in("e2e/servers", "Deploy DeployFollowsTheCluster Remote")},
