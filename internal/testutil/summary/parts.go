@@ -97,7 +97,7 @@ var parts = map[string]part{
 		{"an import's credentials", in("e2e/importdb", "CredentialsStayOutOfTheWAL ImportWithPlainCredentialsResumes")},
 		{"major upgrade", in("e2e/upgrade", "LinkFromEveryVersion/13 RollbackWhileTheKeeperLinks/standby-extracting KeepsOrNames")},
 		{"PostgreSQL 19", append(in("e2e/upgrade", "UpgradeTo19"), in("e2e/importdb", "ImportInto19")...)},
-		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade ArchiveAcrossAnUpgrade RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
+		{"upgrade from each release", in("e2e/compat", "RollingUpgrade StoppedUpgrade/4d807f9 StoppedUpgrade/9807386d ArchiveAcrossAnUpgrade/3182f497 RollbackAcrossAnUpgrade ProxiesAcrossAnUpgrade")},
 		{"page checks across an upgrade", in("e2e/compat", "PageCheckWithReleasedAgents")},
 		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
