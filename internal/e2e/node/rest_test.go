@@ -27,7 +27,7 @@ type restLimits struct {
 
 var (
 	primaryAtRest = restLimits{reads: 220, writes: 95, readKB: 50, writtenKB: 34, logins: 3.5}
-	standbyAtRest = restLimits{reads: 180, writes: 72, readKB: 200, writtenKB: 25, logins: 1.5}
+	standbyAtRest = restLimits{reads: 180, writes: 72, readKB: 200, writtenKB: 25, logins: 0.8}
 )
 
 // ownMemoryAtRest is the agent's share of 64 MB. The rest is for the pages of the program file,

@@ -154,7 +154,7 @@ func (pb *Prober) Probe(ctx context.Context) cluster.Probed {
 	pb.mu.Lock()
 	lately := pb.loginOf == s && time.Since(pb.loginAt) < standbyLoginInterval && time.Since(answeredAt) < probeInterval
 	pb.mu.Unlock()
-	if standby && lately && pb.sessions.Spare.Has(s) { // without a spare, log in to create one
+	if standby && lately && !pb.sessions.Spare.IsDue(s) { // without a spare, log in to create one
 		return cluster.Probed{OK: pb.disk.works(ctx)}
 	}
 	ok, refuses := pb.probeFresh(ctx)

@@ -16,7 +16,12 @@ type spareSession struct {
 	mu   sync.Mutex
 	conn *pgx.Conn
 	of   *postmaster.Server
+
+	lentAt time.Time // when Take last returned a connection
 }
+
+// usualLoan is longer than the routine queries on the spare connection take.
+const usualLoan = 200 * time.Millisecond
 
 // Lease is a connection that its holder keeps across several steps. One goroutine uses it at a time.
 type Lease struct {
@@ -37,8 +42,12 @@ func (x *spareSession) Take(s *postmaster.Server) *pgx.Conn {
 	x.mu.Lock()
 	c, of := x.conn, x.of
 	x.conn, x.of = nil, nil
+	usable := c != nil && of == s && !c.IsClosed()
+	if usable {
+		x.lentAt = time.Now()
+	}
 	x.mu.Unlock()
-	if c == nil || of == s && !c.IsClosed() {
+	if c == nil || usable {
 		return c
 	}
 	Close(c)
@@ -62,6 +71,15 @@ func (x *spareSession) Has(s *postmaster.Server) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.conn != nil && x.of == s && !x.conn.IsClosed()
+}
+
+// IsDue reports whether there is no connection to s, and none that is about to come back. The
+// agent's periodic tasks run at the same instants, so one of them usually has it when another looks.
+func (x *spareSession) IsDue(s *postmaster.Server) bool {
+	x.mu.Lock()
+	isLent := x.conn == nil && time.Since(x.lentAt) < usualLoan
+	x.mu.Unlock()
+	return !isLent && !x.Has(s)
 }
 
 // Drop closes the spare connection.
@@ -136,7 +154,7 @@ func (ss *Sessions) WithSpare(ctx context.Context, fn func(*pgx.Conn) error) err
 // OfferSpare keeps c as the spare if there is none, and prepares the failover queries to warm
 // the backend's caches.
 func (ss *Sessions) OfferSpare(ctx context.Context, c *pgx.Conn, s *postmaster.Server) {
-	if ss.Spare.Has(s) || c.IsClosed() {
+	if !ss.Spare.IsDue(s) || c.IsClosed() {
 		Close(c)
 		return
 	}
