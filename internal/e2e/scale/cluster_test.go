@@ -61,6 +61,7 @@ func BenchmarkCommands(b *testing.B) {
 			c := start(b, s)
 			c.measureQueries(b)
 			c.measureBackups(b)
+			c.measureUndo(b)
 			c.measureChanges(b)
 			b.Run("source", func(b *testing.B) { c.measureImport(b, s) })
 		})
@@ -109,6 +110,8 @@ func (c fixture) measureQueries(b *testing.B) {
 	measure(b, "dsn", c.holdfast("dsn"))
 	measure(b, "config-show", c.holdfast("config", "show"))
 	measure(b, "diagnose", c.holdfast("diagnose", c.Primary().AppDSN(), "--for", "2s"))
+	measure(b, "diagnose-since", c.holdfast("diagnose", "--since", "1h"))
+	measure(b, "indexes", c.holdfast("indexes"))
 	measure(b, "pages-check", c.holdfast("pages", "check", "--rate", "10GB"))
 	measure(b, "pages-check-one", c.holdfast("pages", "check", c.Primary().Name, "--rate", "10GB"))
 	measure(b, "upgrade-check", c.holdfast("upgrade", "--bin", c.newBin, "--check"))
@@ -126,6 +129,14 @@ func (c fixture) measureBackups(b *testing.B) {
 	branches := filepath.Join(c.Dir, "branches")
 	measure(b, "branch-create", c.holdfast("branch", "create", "b", "--dir", branches, "--port", fmt.Sprint(testenv.Port(b))))
 	c.Nodes[0].Run("branch", "drop", "b", "--dir", branches) // it fails if that benchmark was left out
+}
+
+func (c fixture) measureUndo(b *testing.B) {
+	xid := c.Primary().Exec(app, "DELETE FROM public.t2 RETURNING pg_current_xact_id()::text")
+	measure(b, "changes", c.holdfast("changes"))
+	measure(b, "undo", c.holdfast("undo", xid, "--yes"))
+	measure(b, "database-restore", c.holdfast("database", "restore", app, "--before-xid", xid, "--as", "restored", "--yes"))
+	c.Primary().Exec("postgres", "DROP DATABASE IF EXISTS restored")
 }
 
 func (c fixture) measureChanges(b *testing.B) {

@@ -288,8 +288,11 @@ func (r *Restore) load(ctx context.Context, dump *dumptoc.Dump) error {
 		}
 	}
 	r.sources.Progress("analyzing the database")
-	if _, err := admin.Exec(ctx, "ANALYZE"); err != nil { // it runs each table's code as that table's owner
-		return fmt.Errorf("analyze the database: %w", err)
+	// ANALYZE runs each table's code as that table's owner, and commits after each. The commit of install covers those.
+	for _, sql := range []string{"SET synchronous_commit = off", "ANALYZE", "RESET synchronous_commit"} {
+		if _, err := admin.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("analyze the database: %w", err)
+		}
 	}
 	return nil
 }
