@@ -91,6 +91,8 @@ func Run(ctx context.Context, o process.Options) error {
 		o.AllRestart = errors.Is(err, rollback.ErrElected)
 		if o.AllRestart {
 			err = rollback.Install(ctx, o)
+		} else {
+			o.ArchivedTo = ""
 		}
 		switch {
 		case errors.Is(err, process.ErrRemoved):
@@ -141,7 +143,7 @@ func runOnce(ctx context.Context, o *process.Options, progress *recovery.Progres
 	if err := a.assemble(mux, identity, progress); err != nil {
 		return err
 	}
-	cleanups = append(cleanups, a.disassemble, func() { o.Config = a.reload.config() })
+	cleanups = append(cleanups, a.disassemble, func() { o.Config, o.ArchivedTo = a.reload.config(), a.archive.archivedTo() })
 	a.host.run(ctx)
 	a.Work.Go(func() { a.proxies.hub.Serve(ctx, mux.Listen(transport.Proxies)) })
 	cleanups = append(cleanups, server.ListenPeers(p, mux, identity.TLS(), a.host.certs, a.peerRoutes()))

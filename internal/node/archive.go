@@ -51,9 +51,20 @@ func (a *archiveLink) assemble(inst *instance.Instance) error {
 		Cluster: a.Release.Release.ArchiveName(a.Config.Cluster), Predecessors: earlierArchives(a.Config.Cluster, a.Release.Release),
 		Self: a.Self, Owner: owner, DataDir: a.inst.DataDir(), StateDir: a.Config.State, BinDir: a.Options.BinDir, OSUser: a.Options.OSUser,
 		Damaged: a.pages.damaged, Suspect: a.pages.suspect, Doubts: a.pages.doubts, Zeroed: a.pages.check.ObserveZeroed, AwaitZeroed: a.pages.check.AwaitHints,
-		InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, Describe: a.describe, IsPrimary: a.isPrimary, SelfFence: a.Timing.SelfFence, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
+		ArchivedTo: a.Options.ArchivedTo, InPod: a.Options.Platform != nil, Postgres: a.inst, State: a.backupState, Describe: a.describe, IsPrimary: a.isPrimary, SelfFence: a.Timing.SelfFence, Send: a.sendBackup, Alarms: a.Alarms, Log: a.Log,
 	}, a.Config.Archive)
 	return err
+}
+
+// archivedTo returns the archive to which this run has seen the cluster write, or "".
+func (a *archiveLink) archivedTo() string {
+	if a.backups == nil {
+		return ""
+	}
+	if st := a.backups.Status(); st.ArchivedLSN != 0 {
+		return st.URL
+	}
+	return ""
 }
 
 // earlierArchives returns the names under which users may look for the archive of r.

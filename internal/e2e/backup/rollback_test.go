@@ -149,6 +149,9 @@ func TestRollbackAndUndo(t *testing.T) {
 
 	done := c.rollBack(standby, target, "--yes")
 	c.wantBranch("100") // as soon as the command has ended
+	if log, _ := os.ReadFile(primary.LogFile()); strings.Contains(string(log), "checking that the archive has no other writer") {
+		t.Error("the new timeline was archived only after the wait of a cold start")
+	}
 	c.wantOrders(100)
 	c.wantText(standby.MustRun("status"), "the cluster was rolled back to", fmt.Sprint("--timeline ", done.GivenUp.Timeline))
 	if got := c.Primary().Exec("postgres", "SELECT current_setting('work_mem') || current_setting('random_page_cost')"); got != "7MB1.5" {
@@ -507,10 +510,11 @@ func BenchmarkRollback(b *testing.B) {
 	pgbench("-n", "-c", "4", "-T", "30")
 	target := time.Now()
 	c.Primary().Exec(clustertest.AppUser, "DROP TABLE public.pgbench_accounts")
+	began := time.Now()
 	c.Primary().MustRun("cluster", "rollback", "--yes", "--to-time", target.Format(time.RFC3339Nano))
-	b.ReportMetric(time.Since(target).Seconds(), "s-command")
+	b.ReportMetric(time.Since(began).Seconds(), "s-command")
 	load.AwaitWrites()
 	load.Stop()
-	b.ReportMetric(load.Acks().LongestGap(target).Seconds(), "s-downtime")
+	b.ReportMetric(load.Acks().LongestGap(began).Seconds(), "s-downtime")
 	b.Log(c.Primary().Exec(clustertest.AppUser, "SELECT pg_size_pretty(pg_database_size(current_database()))"))
 }

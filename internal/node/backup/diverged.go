@@ -56,7 +56,7 @@ func (s *Service) saveFindings(st api.ArchiveStatus, saved *api.ArchiveStatus) {
 func (t *term) standing(ctx context.Context) archive.Standing {
 	s := t.service
 	own, state := s.Status(), s.State().ClusterState
-	out := archive.Standing{Cold: own.ArchivedLSN == 0, Refused: own.Diverged, GivenUp: givenUp(state)}
+	out := archive.Standing{Cold: own.ArchivedLSN == 0 && s.ArchivedTo != own.URL, Refused: own.Diverged, GivenUp: givenUp(state)}
 	for _, b := range state.Chain {
 		if b.Forced {
 			out.Forced = b.Timeline

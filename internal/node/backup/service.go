@@ -52,7 +52,8 @@ type Options struct {
 	Owner             string // see archive.Identity
 	DataDir, StateDir string
 	BinDir, OSUser    string
-	InPod             bool // a full disk makes the kubelet evict this member
+	ArchivedTo        string // see process.Options
+	InPod             bool   // a full disk makes the kubelet evict this member
 
 	Postgres Postgres
 	State    func() State

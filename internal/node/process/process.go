@@ -54,6 +54,8 @@ type Options struct {
 
 	// AllRestart means that the other agents restart now too, so no Raft leader is worth waiting for.
 	AllRestart bool
+	// ArchivedTo is the archive to which the previous run has seen the cluster write. Only a rollback passes it on.
+	ArchivedTo string
 }
 
 // Process is what all parts of one run of the agent share. Its fields are set before they start.
