@@ -73,7 +73,7 @@ func holdfastCluster(n Needs) setup {
 	s := setup{
 		name: "holdfast", title: "three holdfast nodes on local disks, with commits that wait for a standby", software: []string{"holdfast"},
 		disk: Local, servers: 3, copies: 3, path: quorumPath, switchover: true,
-		hostLoss: benchmarked(0), siteLoss: benchmarked(257), downtime: benchmarked(779),
+		hostLoss: benchmarked(0), siteLoss: benchmarked(263), downtime: benchmarked(779),
 		burdens: []burden{young}, requests: requests, tuning: tuning{IntervalMs: 250}, lab: "holdfast", labFailsOver: true,
 		notes: []string{degrades, "holdfast has no production record yet. --without holdfast shows the alternative."},
 	}
