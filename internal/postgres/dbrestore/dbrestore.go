@@ -224,8 +224,9 @@ func (r *Restore) Apply(ctx context.Context) (Plan, error) {
 		return r.plan, err
 	}
 	r.Close(ctx)
-	err = r.load(ctx, dump)
-	if err == nil {
+	if err = r.load(ctx, dump); err != nil {
+		err = fmt.Errorf("%w\nThe present database is unchanged, and it is safe to run the command again", err)
+	} else {
 		err = r.install(ctx, sequences)
 	}
 	if err != nil && !errors.Is(err, ErrUnknownOutcome) {
