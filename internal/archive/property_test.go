@@ -252,6 +252,15 @@ func TestBackupTrapsCatchMutations(t *testing.T) {
 	}
 }
 
+// Replay of such a move copies the files from the old place, where the backup did not find them any more.
+func TestDatabaseMovesDuringABackup(t *testing.T) {
+	t.Parallel()
+	w := newWorld(newSite(t))
+	w.primary.sql("CREATE DATABASE d1")
+	w.backUp(w.primary, false, meanwhile{whileReading, func() { w.primary.sql("ALTER DATABASE d1 SET TABLESPACE outside") }})
+	w.check(w.primary)
+}
+
 func TestPromotionEndsABackup(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	w := newWorld(newSite(t))

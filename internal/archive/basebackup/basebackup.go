@@ -61,6 +61,9 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 	o.WALTimeout = cmp.Or(o.WALTimeout, 10*time.Minute)
 	ctx = o.Progress.WaitOutOutages(ctx, 0)
 	b, err := create(ctx, a, o)
+	if errors.Is(err, errMoved) && ctx.Err() == nil {
+		b, err = create(ctx, a, o)
+	}
 	if unusable, ok := errors.AsType[unusableParent](err); ok && ctx.Err() == nil {
 		o.Incremental = false
 		b, err = create(ctx, a, o)

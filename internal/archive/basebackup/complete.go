@@ -2,6 +2,7 @@ package basebackup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -38,6 +39,23 @@ func (s *session) catalog(ctx context.Context) (map[xlog.Relation]catalogEntry, 
 	return all, nil
 }
 
+var errMoved = errors.New("was moved to another tablespace during the backup")
+
+// checkUnmoved fails if a database has changed its tablespace. The WAL only says to copy its files
+// from the old place, and the server may have deleted those before the backup has read them.
+func checkUnmoved(before, now map[xlog.Relation]catalogEntry) error {
+	tablespaces := map[uint32]uint32{}
+	for key := range before {
+		tablespaces[key.Database] = key.Tablespace
+	}
+	for key, e := range now {
+		if former, existed := tablespaces[key.Database]; existed && key.Database != 0 && former != key.Tablespace {
+			return fmt.Errorf("%s %w: take another", e.description, errMoved)
+		}
+	}
+	return nil
+}
+
 // checkComplete fails a listing that lacks database files.
 func (s *session) checkComplete(ctx context.Context, l *datafiles.Listing) error {
 	if i := slices.IndexFunc(l.Skipped, postgres.HoldsData); i >= 0 {
@@ -45,6 +63,9 @@ func (s *session) checkComplete(ctx context.Context, l *datafiles.Listing) error
 	}
 	now, err := s.catalog(ctx)
 	if err != nil {
+		return err
+	}
+	if err := checkUnmoved(s.expected, now); err != nil {
 		return err
 	}
 	var lacking []string
