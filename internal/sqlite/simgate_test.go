@@ -330,15 +330,25 @@ func TestStandbyThatDisagreesWithTheBucketRestoresASnapshot(t *testing.T) {
 	each(t, seeds(4, 100), func(t *testing.T, seed uint64, w *world, primary *simHost) {
 		current, epoch := w.synchronous(primary), primary.current().host.CurrentHealth().Epoch
 		w.misread(primary)
-		route(noUploads, primary) // the next upload rewrites the page, so a standby that applies both at once has no wrong file
-		time.AfterFunc(time.Second, func() { route(healthy, primary) })
+		// The next upload rewrites the page, so a standby that applies both at once has no wrong file.
+		route(noUploads, primary)
+		receiver := current.current().host.Receiver
+		disputes := func() bool {
+			return receiver.State().Dispute != nil || fileops.MayExist(receiver.Dir+"."+shipping.DisputedLabel)
+		}
+		w.running.Go(func() {
+			for end := time.Now().Add(5 * simInterval); !disputes() && time.Now().Before(end); {
+				time.Sleep(10 * time.Millisecond)
+			}
+			route(healthy, primary)
+		})
 		if gap := w.longestGap(20 * time.Second); gap > time.Second {
 			t.Errorf("seed %d: no commit for %s", seed, gap)
 		}
 		if h := primary.current().host.CurrentHealth(); h.Epoch != epoch+1 || !h.FailoverReady {
 			t.Fatalf("seed %d: the primary of epoch %d now has %+v", seed, epoch, h)
 		}
-		if receiver := current.current().host.Receiver; receiver.State().Dispute == nil && !fileops.MayExist(receiver.Dir+"."+shipping.DisputedLabel) {
+		if !disputes() {
 			t.Errorf("seed %d: the standby has not kept its log", seed)
 		}
 		primary.powerOff()
