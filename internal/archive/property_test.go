@@ -19,8 +19,7 @@ import (
 )
 
 // TestChainEqualsABaseBackup takes increments between random changes. Each restored chain must equal
-// a backup by pg_basebackup at the same LSN. HOLDFAST_BACKUP_SEED repeats a run, and
-// HOLDFAST_BACKUP_ROUNDS sets its length.
+// a backup by pg_basebackup at the same LSN. HOLDFAST_BACKUP_ROUNDS sets the length of a run.
 func TestChainEqualsABaseBackup(t *testing.T) {
 	t.Parallel()
 	rounds := 3
@@ -40,13 +39,10 @@ func TestChainEqualsABaseBackupOfEveryMajor(t *testing.T) {
 }
 
 func playRandomly(t *testing.T, s *site, rounds int) {
-	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("HOLDFAST_BACKUP_SEED"), fmt.Sprint(rand.Uint64N(1e9))), 10, 64)
+	rounds, err := strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BACKUP_ROUNDS"), strconv.Itoa(rounds)))
 	check(t, err)
-	rounds, err = strconv.Atoi(cmp.Or(os.Getenv("HOLDFAST_BACKUP_ROUNDS"), strconv.Itoa(rounds)))
-	check(t, err)
-	t.Log("HOLDFAST_BACKUP_SEED", seed)
 	w := newWorld(s)
-	w.random = rand.New(rand.NewPCG(seed, 0))
+	w.random = rand.New(rand.NewPCG(testenv.FirstSeed(t, 1), 0))
 	w.addStandby()
 	events := []func(){w.failOver, w.forceFailover, w.rollBack, w.toggleChecksums, w.recycleWAL, w.recycleWAL}
 	for range rounds {
