@@ -14,10 +14,17 @@ type load struct {
 	awaited time.Time // the end of the latest awaitWrites
 }
 
+// startLoad starts clients that give a write up in time, as clients without a proxy must.
 func (r *release) startLoad(uri string) *load {
 	r.t.Helper()
+	return r.startLoadWithTimeout(uri, 1200*time.Millisecond)
+}
+
+// startLoadWithTimeout takes the timeout of a write, or 0 for none.
+func (r *release) startLoadWithTimeout(uri string, timeout time.Duration) *load {
+	r.t.Helper()
 	r.awaitResult(uri, "CREATE TABLE IF NOT EXISTS writes (id bigint PRIMARY KEY)", "")
-	client := ledger.Client{Servers: ledger.Servers(r.t, uri), Write: "INSERT INTO writes VALUES (%d)", Timeout: 1200 * time.Millisecond, Pause: 10 * time.Millisecond}
+	client := ledger.Client{Servers: ledger.Servers(r.t, uri), Write: "INSERT INTO writes VALUES (%d)", Timeout: timeout, Pause: 10 * time.Millisecond}
 	l := &load{Load: ledger.Start(r.t, client, client, client), r: r, uri: uri}
 	l.awaitWrites()
 	return l

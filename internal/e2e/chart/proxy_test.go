@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast-db/holdfast/internal/config"
 	"github.com/holdfast-db/holdfast/internal/node/api"
 	"github.com/holdfast-db/holdfast/internal/testutil/kubetest"
+	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
 // onClientNode keeps the proxies on the node that never loses power.
@@ -25,7 +26,8 @@ func (r *release) awaitProxies(n int) {
 	r.await(fmt.Sprint(n, " proxies"), func(s api.Status) bool { return len(s.Proxies) == n })
 }
 
-// TestProxyService turns the proxies on for a running database, and then cuts the primary's power.
+// TestProxyService turns the proxies on for a running database, and then cuts the primary's power
+// under clients without a timeout.
 func TestProxyService(t *testing.T) {
 	r := install(t, "")
 	uid := r.get("pod/db-2", ".metadata.uid")
@@ -34,15 +36,21 @@ func TestProxyService(t *testing.T) {
 		t.Error("turning the proxies on restarted the database")
 	}
 	r.awaitProxies(2)
-	l := r.startLoad(r.secret("db-app", "proxy-uri"))
+	l := r.startLoadWithTimeout(r.secret("db-app", "proxy-uri"), 0)
 	r.awaitResult(r.secret("db-app", "proxy-direct-uri"), "SHOW transaction_read_only", "off")
 	r.awaitResult(r.secret("db-app", "proxy-ro-uri"), "SHOW transaction_read_only", "on")
 
-	node := r.nodeOf(r.healthy(3))
-	l.awaitWrites()
-	r.PowerOff(node)
-	t.Log("no writes for", l.awaitWrites())
-	r.PowerOn(node)
+	rounds := 1
+	if testenv.Bench() {
+		rounds = 5
+	}
+	for range rounds {
+		node := r.nodeOf(r.healthy(3))
+		l.awaitWrites()
+		r.PowerOff(node)
+		t.Log("no writes for", l.awaitWrites())
+		r.PowerOn(node)
+	}
 	r.healthy(3)
 	l.verify(l.uri)
 }

@@ -163,6 +163,7 @@ var parts = map[string]part{
 
 	"chart": {parallel: 2, guards: []guard{
 		{"the chart", in("e2e/chart", "Install Upgrade PowerOff AllVolumesLost ClusterRollback InvalidValues PoolValues")},
+		{"the chart's proxies", in("e2e/chart", "ProxyService")},
 		{"the chart's defaults", in("e2e/chart", "RenderedDefaults")},
 		{"the chart's revisions", in("e2e/chart", "RollbackKeepsMembersAndCredentials/client-side UpgradeFromTheReleasedChart/server-side")},
 		{"the chart's first week", in("e2e/chart", "DriversReadTheSecret InitSQL LowerLimitAndLargerVolumes")},
