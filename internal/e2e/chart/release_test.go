@@ -27,6 +27,7 @@ const (
 	patience = 3 * time.Minute
 
 	baseValues = `
+archive: {url: none}
 storage: {className: local-path, size: 1Gi}
 resources: {requests: {cpu: 10m, memory: 256Mi}}
 extraEnv: [{name: AWS_EC2_METADATA_DISABLED, value: "true"}]
@@ -81,11 +82,7 @@ func (r *release) helm(verb, values string, flags ...string) string {
 
 func (r *release) helmArgs(verb, values string, flags ...string) []string {
 	repository, tag, _ := strings.Cut(r.image, ":")
-	base := baseValues
-	if r.chart == chartDir { // released charts know no such value
-		base += "archive: {url: none}\n"
-	}
-	return append([]string{verb, r.name, r.chart, "-n", r.namespace, "--timeout", patience.String(), "-f", valuesFile(r.t, base),
+	return append([]string{verb, r.name, r.chart, "-n", r.namespace, "--timeout", patience.String(), "-f", valuesFile(r.t, baseValues),
 		"-f", valuesFile(r.t, values), "--set-string", "image.repository=" + repository + ",image.tag=" + tag}, flags...)
 }
 
