@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/holdfast-db/holdfast/internal/archive/archiveapi"
 	"github.com/holdfast-db/holdfast/internal/infra/bucket/buckettest"
 	"github.com/holdfast-db/holdfast/internal/postgres"
 	"github.com/holdfast-db/holdfast/internal/postgres/xlog"
@@ -248,13 +249,31 @@ func TestBackupTrapsCatchMutations(t *testing.T) {
 	}
 }
 
-// Replay of such a move copies the files from the old place, where the backup did not find them any more.
-func TestDatabaseMovesDuringABackup(t *testing.T) {
-	t.Parallel()
+// Replay copies a database's files from a place where the backup may not have found them any more.
+func TestDatabaseIsCopiedDuringABackup(t *testing.T) {
+	testenv.SkipUnlessLong(t)
 	w := newWorld(newSite(t))
+	const copyFiles = " STRATEGY file_copy"
 	w.primary.sql("CREATE DATABASE d1")
-	w.backUp(w.primary, false, meanwhile{whileReading, func() { w.primary.sql("ALTER DATABASE d1 SET TABLESPACE outside") }})
-	w.check(w.primary)
+	for _, c := range []struct {
+		statements []string
+		startsOver bool
+	}{
+		{[]string{"ALTER DATABASE d1 SET TABLESPACE outside", "ALTER DATABASE d1 SET TABLESPACE pg_default"}, true},
+		{[]string{"CREATE DATABASE d2 TEMPLATE d1" + copyFiles, "DROP DATABASE d1"}, true},
+		{[]string{"ALTER DATABASE d2 SET TABLESPACE outside"}, true},
+		{[]string{"ALTER DATABASE d2 CONNECTION LIMIT 5", "CREATE DATABASE d3 TEMPLATE d2" + copyFiles}, false},
+		{[]string{"CREATE DATABASE d4" + copyFiles, "DROP DATABASE d3"}, false},
+	} {
+		startedOver := false
+		w.backUp(w.primary, false,
+			meanwhile{whileReading, func() { w.primary.sql(c.statements...) }},
+			meanwhile{func(p archiveapi.Progress) bool { return p.Phase == "waiting for a checkpoint" }, func() { startedOver = true }})
+		w.check(w.primary)
+		if startedOver != c.startsOver {
+			t.Errorf("after %q, the backup started over: %t", c.statements, startedOver)
+		}
+	}
 }
 
 func TestPromotionEndsABackup(t *testing.T) {

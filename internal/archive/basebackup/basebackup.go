@@ -61,7 +61,7 @@ func Create(ctx context.Context, a *archive.Archive, o Options) (archive.Backup,
 	o.WALTimeout = cmp.Or(o.WALTimeout, 10*time.Minute)
 	ctx = o.Progress.WaitOutOutages(ctx, 0)
 	b, err := create(ctx, a, o)
-	if errors.Is(err, errMoved) && ctx.Err() == nil {
+	if errors.Is(err, errSourceGone) && ctx.Err() == nil {
 		b, err = create(ctx, a, o)
 	}
 	if unusable, ok := errors.AsType[unusableParent](err); ok && ctx.Err() == nil {
@@ -141,6 +141,9 @@ func (j *job) run(ctx context.Context) error {
 		return err
 	}
 	if err := j.awaitUploads(ctx, objects, reader.HashKey); err != nil {
+		return err
+	}
+	if err := j.server.checkCopies(ctx, j.listWAL); err != nil {
 		return err
 	}
 	if err := j.server.checkBadPages(ctx, reader.BadPages(), j.listWAL); err != nil {

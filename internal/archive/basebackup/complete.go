@@ -2,7 +2,6 @@ package basebackup
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -17,11 +16,14 @@ import (
 // what a backup lacks.
 
 // catalogEntry is a database or a tablespace.
-type catalogEntry struct{ name, description string }
+type catalogEntry struct {
+	name, description string
+	version           uint32 // the row's xmin
+}
 
 // A datconnlimit of -2 marks a database that is being dropped.
-const catalogSQL = `SELECT dattablespace, oid, datname, 'database ' || quote_ident(datname) FROM pg_database WHERE datconnlimit <> -2
-UNION ALL SELECT oid, 0, spcname, 'tablespace ' || quote_ident(spcname) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`
+const catalogSQL = `SELECT dattablespace, oid, datname, 'database ' || quote_ident(datname), xmin FROM pg_database WHERE datconnlimit <> -2
+UNION ALL SELECT oid, 0, spcname, 'tablespace ' || quote_ident(spcname), xmin FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`
 
 // catalog returns what the server lists now. The key of a tablespace has no database.
 func (s *session) catalog(ctx context.Context) (map[xlog.Relation]catalogEntry, error) {
@@ -29,7 +31,7 @@ func (s *session) catalog(ctx context.Context) (map[xlog.Relation]catalogEntry, 
 	var key xlog.Relation
 	var e catalogEntry
 	rows, _ := s.conn.Query(ctx, catalogSQL) // rows has the error
-	_, err := pgx.ForEachRow(rows, []any{&key.Tablespace, &key.Database, &e.name, &e.description}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&key.Tablespace, &key.Database, &e.name, &e.description, &e.version}, func() error {
 		all[key] = e
 		return nil
 	})
@@ -39,37 +41,13 @@ func (s *session) catalog(ctx context.Context) (map[xlog.Relation]catalogEntry, 
 	return all, nil
 }
 
-var errMoved = errors.New("was moved to another tablespace during the backup")
-
-// checkUnmoved fails if a database has changed its tablespace. The WAL only says to copy its files
-// from the old place, and the server may have deleted those before the backup has read them.
-func checkUnmoved(before, now map[xlog.Relation]catalogEntry) error {
-	tablespaces := map[uint32]uint32{}
-	for key := range before {
-		tablespaces[key.Database] = key.Tablespace
-	}
-	for key, e := range now {
-		if former, existed := tablespaces[key.Database]; existed && key.Database != 0 && former != key.Tablespace {
-			return fmt.Errorf("%s %w: take another", e.description, errMoved)
-		}
-	}
-	return nil
-}
-
 // checkComplete fails a listing that lacks database files.
-func (s *session) checkComplete(ctx context.Context, l *datafiles.Listing) error {
+func (s *session) checkComplete(l *datafiles.Listing) error {
 	if i := slices.IndexFunc(l.Skipped, postgres.HoldsData); i >= 0 {
 		return fmt.Errorf("a backup does not copy %s, which is a symbolic link or a special file: move the files back into the data directory, or use a tablespace", l.Skipped[i])
 	}
-	now, err := s.catalog(ctx)
-	if err != nil {
-		return err
-	}
-	if err := checkUnmoved(s.expected, now); err != nil {
-		return err
-	}
 	var lacking []string
-	for key, e := range now {
+	for key, e := range s.remaining {
 		if _, old := s.expected[key]; old && !l.Found[key] {
 			lacking = append(lacking, e.description)
 		}

@@ -95,7 +95,7 @@ func (j *job) followWAL(ctx context.Context, l *datafiles.Listing) (*baseline, e
 	if mutation.IncrementStartsAtParentsEnd.Active() {
 		start = j.parent.EndLSN
 	}
-	err = j.server.scanWAL(ctx, h, start, j.backup.BeginLSN, j.listWAL, changes)
+	err = j.server.scanWAL(ctx, h, start, j.backup.BeginLSN, j.listWAL, changes.Add)
 	if err != nil && !mutation.IncrementIgnoresGaps.Active() {
 		return nil, err
 	}

@@ -33,10 +33,11 @@ type session struct {
 	standby     bool
 	checksums   string // the setting data_checksums, or unusualLayout
 
-	expected map[xlog.Relation]catalogEntry // at the start
-	begin    position
-	end      position
-	label    string // the file backup_label
+	expected  map[xlog.Relation]catalogEntry // at the start
+	remaining map[xlog.Relation]catalogEntry // at the end
+	begin     position
+	end       position
+	label     string // the file backup_label
 }
 
 type position struct {

@@ -31,7 +31,10 @@ func (s *session) read(ctx context.Context, r *datafiles.Reader, l *datafiles.Li
 	if err := s.stop(ctx); err != nil {
 		return err
 	}
-	if err := s.checkComplete(ctx, l); err != nil {
+	if s.remaining, err = s.catalog(ctx); err != nil {
+		return err
+	}
+	if err := s.checkComplete(l); err != nil {
 		return err
 	}
 	if err := visit(r.Whole(datafiles.NewFile(labelFile, []byte(s.label)), []byte(s.label))); err != nil {
@@ -50,11 +53,7 @@ func (s *session) checkBadPages(ctx context.Context, bad []datafiles.BadPage, ar
 	for _, b := range bad {
 		replaced.Watch(b.File.Relation, b.Block()+1)
 	}
-	h, err := s.history(s.end.Timeline)
-	if err == nil {
-		err = s.scanWAL(ctx, h, s.begin.LSN, s.end.LSN, archived, replaced)
-	}
-	if err != nil {
+	if err := s.scanOwnWAL(ctx, archived, replaced.Add); err != nil {
 		return fmt.Errorf("%w (and the WAL does not show whether it was being written: %w)", bad[0].Err(), err)
 	}
 	for _, b := range bad {

@@ -47,5 +47,8 @@ func Stream(ctx context.Context, from Server, begin func(Start) error, visit fun
 	if err := server.read(ctx, reader, listing, visit); err != nil {
 		return End{}, err
 	}
+	if err := server.checkCopies(ctx, nil); err != nil {
+		return End{}, err
+	}
 	return End{LSN: server.end.LSN}, server.checkBadPages(ctx, reader.BadPages(), nil)
 }

@@ -30,9 +30,18 @@ func (s *session) history(t xlog.Timeline) (xlog.History, error) {
 // archivedWAL lists the archive's WAL from a segment on.
 type archivedWAL func(context.Context, xlog.Segment) (*archive.Index, error)
 
-// scanWAL adds every record from start to end to changes, or fails. It takes the WAL from pg_wal as far
+// scanOwnWAL is scanWAL for the WAL of the backup, which has ended.
+func (s *session) scanOwnWAL(ctx context.Context, archived archivedWAL, visit func(xlog.Record) error) error {
+	h, err := s.history(s.end.Timeline)
+	if err != nil {
+		return err
+	}
+	return s.scanWAL(ctx, h, s.begin.LSN, s.end.LSN, archived, visit)
+}
+
+// scanWAL passes every record from start to end to visit, or fails. It takes the WAL from pg_wal as far
 // back as that has it, and the rest from archived, which may be nil.
-func (s *session) scanWAL(ctx context.Context, h xlog.History, start, end xlog.LSN, archived archivedWAL, changes *xlog.Changes) error {
+func (s *session) scanWAL(ctx context.Context, h xlog.History, start, end xlog.LSN, archived archivedWAL, visit func(xlog.Record) error) error {
 	size := xlog.LSN(s.segmentSize)
 	local := end // from here on
 	for local > start {
@@ -42,7 +51,7 @@ func (s *session) scanWAL(ctx context.Context, h xlog.History, start, end xlog.L
 		}
 		local = segment.Start
 	}
-	scan := &walScan{scanner: wal.NewScanner(start.Floor(wal.PageSize), size), start: start, changes: changes}
+	scan := &walScan{scanner: wal.NewScanner(start.Floor(wal.PageSize), size), start: start, visit: visit}
 	if local > start {
 		first := h.Segment(start, size)
 		if archived == nil {
@@ -68,17 +77,17 @@ func (s *session) scanWAL(ctx context.Context, h xlog.History, start, end xlog.L
 	return nil
 }
 
-// walScan passes consecutive WAL to changes.
+// walScan passes consecutive WAL to visit.
 type walScan struct {
 	scanner *wal.Scanner
 	start   xlog.LSN
-	changes *xlog.Changes
+	visit   func(xlog.Record) error
 }
 
 func (w *walScan) add(data []byte) (unknown error) {
 	err := w.scanner.Scan(data, func(r wal.Record) {
 		if unknown == nil && r.Start >= w.start {
-			unknown = w.changes.Add(xlog.Record{Record: r})
+			unknown = w.visit(xlog.Record{Record: r})
 		}
 	})
 	return errors.Join(unknown, err)

@@ -165,6 +165,18 @@ func (r Record) DropsDatabase() bool {
 	return r.Manager() == rmDatabase && r.Kind() == databaseDrop
 }
 
+// CopiesDatabase reports whether replay of the record copies one database's files to another. Both are
+// the same in a move to another tablespace.
+func (r Record) CopiesDatabase() (from, to uint32, copies bool) {
+	if r.Manager() != rmDatabase || r.Kind() != databaseCopy {
+		return 0, 0, false
+	}
+	data := r.payload()
+	to = data.uint32()
+	data.skip(4) // its tablespace
+	return data.uint32(), to, true
+}
+
 // OverwritesDatabaseRow reports whether the record changes a row of pg_database,
 // the only shared catalog that is updated in place. That takes effect without a commit.
 func (r Record) OverwritesDatabaseRow() bool {

@@ -85,6 +85,7 @@ var parts = map[string]part{
 		{"an aged archive", in("archive", "RoutineListingsSkipDeletedKeys")},
 		{"the oldest and the newest PostgreSQL", append(in("archive", "EveryMajorVersion/13 EveryMajorVersion/19"), in("postgres/wal", "ControlOfEveryMajor")...)},
 		{"increments from the WAL", in("archive", "ChainEqualsABaseBackup ChainEqualsABaseBackupOfEveryMajor/13 ChainEqualsABaseBackupOfEveryMajor/19 BackupTraps BackupTrapsCatchMutations")},
+		{"databases that move during a backup", in("archive", "DatabaseIsCopiedDuringABackup")},
 		{"archives of releases", in("archive", "ReleasedArchiveRestoresAndContinues ReleasedChainRestoresAndContinues")},
 		{"one history in an archive", in("archive", "RolledBackPrimaryIsRefused CorruptionInTheSource")},
 		{"other tools", in("archive", "BarmanRestoresOurArchive WeRestoreBarmansArchive RestoreWithoutHoldfast")},
