@@ -461,7 +461,7 @@ func TestZeroedRolesAtARestart(t *testing.T) {
 	c.awaitRoles(a, want)
 }
 
-const rolesSQL = "SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_authid"
+const rolesSQL = "SELECT string_agg(rolname, ',' ORDER BY rolname) FROM pg_authid WHERE rolname <> 'holdfast_explain'" // the agent may create that one at any time
 
 func (c fixture) awaitRoles(n *clustertest.Node, want string) {
 	c.t.Helper()

@@ -118,7 +118,7 @@ func TestRoleChanges(t *testing.T) {
 		s.awaitTrue(p, `SELECT count(*) = 4 AND count(*) FILTER (WHERE rolsuper) = 2
 			AND (SELECT count(*) FROM pg_stat_replication WHERE usename = 'holdfast_replication') = 2
 			AND (SELECT count(*) FROM pg_stat_activity WHERE application_name = 'holdfast' AND query LIKE '%slot_type = ''logical'' AND%') = 1
-			FROM pg_roles WHERE rolname LIKE 'holdfast%' AND rolcanlogin`)
+			FROM pg_roles WHERE rolname LIKE 'holdfast%' AND rolname <> 'holdfast_explain' AND rolcanlogin`)
 		s.requireUndisturbed()
 	}
 	for _, n := range s.Standbys() {

@@ -203,12 +203,15 @@ func TestRefusedCutovers(t *testing.T) {
 	m.requireMoved("shop")
 }
 
+// rolesSQL leaves out the role that the agent creates whenever it first plans a statement.
+const rolesSQL = "ARRAY(SELECT rolname FROM pg_roles WHERE rolname <> 'holdfast_explain' ORDER BY 1)"
+
 func TestAbort(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	m := newMove(t, 0)
 	m.Primary().Exec("postgres", "CREATE DATABASE shop")
 	catalog := func() string {
-		return m.Primary().Exec("postgres", `SELECT concat(ARRAY(SELECT (oid, datname) FROM pg_database ORDER BY 1), ARRAY(SELECT rolname FROM pg_roles ORDER BY 1),
+		return m.Primary().Exec("postgres", `SELECT concat(ARRAY(SELECT (oid, datname) FROM pg_database ORDER BY 1), `+rolesSQL+`,
 			ARRAY(SELECT subname FROM pg_subscription))`)
 	}
 	before := catalog()

@@ -227,7 +227,7 @@ func TestRehearsalRefuses(t *testing.T) {
 	s := newSite(t, 0)
 	s.createImportRole()
 	catalog := func() string {
-		return s.source.footprint() + s.Primary().Exec("postgres", "SELECT concat(ARRAY(SELECT datname FROM pg_database ORDER BY 1), ARRAY(SELECT rolname FROM pg_roles ORDER BY 1))")
+		return s.source.footprint() + s.Primary().Exec("postgres", "SELECT concat(ARRAY(SELECT datname FROM pg_database ORDER BY 1), "+rolesSQL+")")
 	}
 	s.create("faults", `CREATE EXTENSION citext; SET ROLE app; CREATE TABLE p (name citext PRIMARY KEY); CREATE TABLE c (id int PRIMARY KEY, name citext REFERENCES p);
 		INSERT INTO p VALUES ('Ann'); INSERT INTO c VALUES (1, 'ANN'), (2, NULL); COMMENT ON CONSTRAINT c_name_fkey ON c IS 'x';
