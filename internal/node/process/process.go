@@ -272,7 +272,7 @@ func (p *Process) TakeLinkCheck() bool { return p.checkLinks.Swap(false) }
 
 // TuneRuntime sets the Go runtime up for an active agent, and returns Options.Calm.
 func TuneRuntime() func(calm bool) {
-	const activeGC, calmGC = 300, 100 // a failover should not wait for the collector, and at rest memory counts
+	const activeGC, calmGC = 300, 25 // a failover should not wait for the collector, and at rest memory counts
 	procs := runtime.GOMAXPROCS(0)
 	gc.SetGCPercent(activeGC)
 	return func(calm bool) {
