@@ -88,7 +88,7 @@ func testMissing(t *testing.T, f fixture) {
 			return len(advice) > 0 || !strings.HasPrefix(sql, "DELETE") || want == ""
 		})
 		if got := strings.Join(subjects(Report{Findings: advice}, Missing), "; "); got != want {
-			t.Errorf("%s: advised %q, want %q", name, got, want)
+			t.Errorf("%s: advised %q, want %q; its fastest call took %v", name, got, want, before)
 		}
 		for _, finding := range advice {
 			f.run(finding.SQL...)

@@ -114,10 +114,13 @@ func (s scan) isOnePass() bool { return s.step.Type == "Seq Scan" && s.share() <
 // dominates reports whether the scan is nearly all of the statement's work. The plan is only generic,
 // so the pages and the time of the real calls must fit it.
 func (s scan) dominates() bool {
-	const msPerRow, msPerRead = 0.001, 0.1
+	const msPerRow, msPerSortedRow, msPerRead = 0.001, 0.003, 0.1
 	explainedMs := s.share()*s.table.rows()*msPerRow + s.ReadPages*msPerRead
 	if slices.ContainsFunc(s.step.Filter, func(c explain.Condition) bool { return c.Function != "" }) {
 		explainedMs *= 3 // lower() costs more than the rest of a scan
+	}
+	if slices.ContainsFunc(s.above, func(n explain.Node) bool { return n.Type == "Sort" }) {
+		explainedMs += s.step.Rows * msPerSortedRow
 	}
 	if s.FastestMs > explainedMs || s.hidesWork && !s.isOnePass() {
 		return false
