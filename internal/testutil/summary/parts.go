@@ -33,6 +33,7 @@ var parts = map[string]part{
 
 	"tours": {parallel: 2, guards: []guard{
 		{"every operation and fault of a cluster", in("e2e/history", "Tours")},
+		{"the oracles' negative controls", in("e2e/history", "OraclesCatchMutations")},
 	}},
 
 	"cluster": {parallel: 1, perCPU: 1, guards: []guard{
@@ -153,7 +154,7 @@ var parts = map[string]part{
 	"lab": {parallel: 1, perCPU: 1, guards: []guard{
 		{"the lab", in("e2e", "PowerOff ShortCommit Interrupt Killed Resume TruncatedHistory SQLiteStandbySurvivesAPowerCut")},
 		{"other projects' failures", in("e2e", "CaseCNPGIssue7407 CaseUbicloudIssue5526")},
-		{"negative controls", append(in("e2e", "LiarsAreCaught"), in("e2e/history", "OraclesCatchMutations")...)},
+		{"negative controls", in("e2e", "LiarsAreCaught")},
 		{"the lab on servers", in("e2e/servers", "LabPowerCommands SQLiteOverSSH")},
 		{"Hetzner", in("lab/place/hetzner", "Servers")},
 		{"Patroni", in("lab/catalog", "Conformance/patroni-fast")},
