@@ -104,7 +104,7 @@ var parts = map[string]part{
 		{"indexes across an upgrade", in("e2e/compat", "IndexesBesideAReleasedAgent")},
 	}},
 
-	"sqlite": {parallel: 3, perCPU: 3, guards: []guard{
+	"sqlite": {parallel: 2, perCPU: 2, guards: []guard{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage CaseLitestream224OldPrimaryReturns
 			SimultaneousPromotions EveryDescendantEnds`)},
@@ -129,7 +129,7 @@ var parts = map[string]part{
 		{"damage", in("e2e/sqlite", `DamageIsReportedAndRepaired/truncated_snapshot RestoreWorksAroundADamagedFile CorruptDatabaseIsNotHealthy PromoteStoppedAndDamagedStandby
 			CaseLitestream1515StandbyAtGap`)},
 		{"hosted buckets", in("e2e/sqlite", "StallPausesTheApplication DayOldBucket/file WritesToOneKeyAreSpaced S3Access")},
-		{"encryption, cost and disk space", in("e2e/sqlite", "EncryptedFailover SteadyPair VacuumNeedsTwiceTheDatabase")},
+		{"encryption and cost", in("e2e/sqlite", "EncryptedFailover SteadyPair")},
 		{"uploads and the application's own tools", in("e2e/sqlite", `UploadsSurviveAFailover FilesFollowTheirDirectory FailoverNamesTheFileThatItCosts
 			UpgradeKeepsEveryHostsFiles ApplicationRestoresItsOwnBackup SignalsInterruptNoOpenOrRename HugeFileGoesThroughTheBucket EncryptionCoversUploads`)},
 		{"a database for each customer", in("e2e/sqlite", `SignUpsAreCoveredWhateverTheirNames TenantWithoutADatabasesNameIsAdopted StuckDatabaseStopsNoOther
@@ -142,6 +142,8 @@ var parts = map[string]part{
 		{"releases and plain Litestream", in("e2e/sqlite", `UpgradeToVerifiedCommits ReleasedLease ReleasedDirectory FormatVersion1CanBeTakenOver PlainLitestream
 			ReplicaOfLitestreamsDirectoryMode`)},
 		{"commit logs of 1.1", in("e2e/sqlite", "ReleasedCommitLog ReleasedCommitLogOfADirectory ReleasedStoredCommitLog")},
+	}, alone: []guard{
+		{"disk space", in("e2e/sqlite", "VacuumNeedsTwiceTheDatabase")},
 	}},
 
 	"manual": {parallel: 1, perCPU: 1, guards: []guard{
