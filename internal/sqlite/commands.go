@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"net/http"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/errkind"
@@ -157,10 +156,7 @@ func Sync(ctx context.Context, path string, timeout time.Duration) (Synced, erro
 	ctx, cancel := context.WithTimeout(ctx, timeout+2*time.Second) // that process may be frozen
 	defer cancel()
 	var reply syncReply
-	call := func() error { return statedir.CallControl(ctx, managed, syncRoute, syncRequest{timeout}, &reply) }
-	if err = call(); isDisconnect(err) { // the socket was just being closed
-		err = call()
-	}
+	err = statedir.CallControl(ctx, managed, syncRoute, syncRequest{timeout}, &reply)
 	if err != nil {
 		return Synced{}, explainControl(path, err)
 	}
@@ -209,8 +205,9 @@ func findManaged(path string) (managed, file string, err error) {
 	return resolved, "", nil
 }
 
+// isDisconnect reports whether the other process has read the request, and closed the connection without an answer.
 func isDisconnect(err error) bool {
-	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, io.EOF)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 func explainControl(path string, err error) error {

@@ -88,15 +88,23 @@ func CallControl[Request, Reply any](ctx context.Context, db, route string, requ
 // UpgradeControl is CallControl for a route that takes the connection over. It returns none for another status than 101.
 func UpgradeControl(ctx context.Context, db, route string) (conn net.Conn, status int, err error) {
 	err = reachControl(ctx, db, func(socket string) (err error) {
-		conn, err = new(net.Dialer).DialContext(ctx, "unix", socket)
+		conn, status, err = postUpgrade(ctx, socket, route)
 		return err
 	})
+	return conn, status, err
+}
+
+func postUpgrade(ctx context.Context, socket, route string) (conn net.Conn, status int, err error) {
+	conn, err = new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, 0, err
 	}
 	_ = conn.SetDeadline(time.Now().Add(2 * socketTimeout))
-	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: localhost\r\n\r\n", route)
-	answer, err := http.ReadResponse(bufio.NewReader(conn), nil) //nolint:bodyclose // it ends with the connection
+	var answer *http.Response
+	_, err = fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: localhost\r\n\r\n", route)
+	if err == nil {
+		answer, err = http.ReadResponse(bufio.NewReader(conn), nil) //nolint:bodyclose // it ends with the connection
+	}
 	if err == nil && answer.StatusCode == http.StatusSwitchingProtocols {
 		return conn, answer.StatusCode, conn.SetDeadline(time.Time{})
 	}
@@ -107,7 +115,14 @@ func UpgradeControl(ctx context.Context, db, route string) (conn net.Conn, statu
 	return nil, answer.StatusCode, ErrUnknownRoute
 }
 
-// reachControl calls send until it finds the control socket.
+// isUndelivered reports whether the other process cannot have read the request. A listener that closes resets
+// the connections that it has not accepted yet. A Unix socket that closes with nothing unread gives EOF.
+func isUndelivered(err error) bool {
+	noListener := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
+	return noListener || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
+
+// reachControl calls send until the request has reached the control socket.
 func reachControl(ctx context.Context, db string, send func(socket string) error) error {
 	dir, err := os.Open(db + layout.StateSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -118,7 +133,7 @@ func reachControl(ctx context.Context, db string, send func(socket string) error
 	defer dir.Close()
 	for deadline := time.Now().Add(2 * socketTimeout); time.Now().Before(deadline); {
 		err := send(socketPath(dir, controlSocket))
-		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
+		if !isUndelivered(err) {
 			return err
 		}
 		if !isLocked(dir) {
