@@ -107,7 +107,7 @@ func (c fixture) promoteAndCheck(n *clustertest.Node, incarnation string) {
 
 // A standby misses more WAL than slot_cap and a switchover, and its host dies during the catch-up.
 func TestCatchUpFromArchive(t *testing.T) {
-	c := newCatchUpCluster(t, true)
+	c := newCatchUpCluster(t, true, clustertest.Patient.InitFlags...)
 	away, other := c.Standbys()[0], c.Standbys()[1]
 	incarnation := c.incarnation(away)
 	away.Kill()

@@ -18,7 +18,7 @@ import (
 //
 //	go test ./internal/e2e/backup -run '^$' -bench PageCheck -benchtime 1x
 func BenchmarkPageCheck(b *testing.B) {
-	c := clustertest.Start(b, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(b, clustertest.Patient)
 	pgbench := func(args ...string) []byte {
 		out, err := exec.CommandContext(b.Context(), filepath.Join(c.BinDir, "pgbench"), append(args, c.Primary().AppDSN())...).CombinedOutput()
 		if err != nil {

@@ -18,7 +18,7 @@ import (
 // the records and the settings of the new timeline are kept.
 func TestRecordRollback(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := newOrders(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := newOrders(t, clustertest.Patient)
 	c.fillOrders()
 	n := c.Primary()
 	n.MustRun("config", "set", "work_mem=12MB", "app.api_key=test-only", "--hba", "hostssl app app 192.0.2.0/24 scram-sha-256")

@@ -214,7 +214,7 @@ func BenchmarkRepair(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	c := clustertest.Start(b, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(b, clustertest.Patient)
 	c.FillForRebuild(megabytes)
 	primary, n := c.Primary(), c.Standbys()[0]
 	rebuild := func(flags ...string) float64 {

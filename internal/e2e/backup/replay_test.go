@@ -37,7 +37,7 @@ type lonely struct {
 // newLonely calls configure before the bootstrap. Without InitFlags, the archive is a directory.
 func newLonely(t *testing.T, o clustertest.Options, configure ...func(fixture)) *lonely {
 	c := &lonely{fixture: newCluster(t, o)}
-	if o.InitFlags == nil {
+	if !slices.Contains(o.InitFlags, "--archive") {
 		c.archive = filepath.Join(c.Dir, "archive")
 		c.add("archive", "url: file://"+c.archive)
 	}
@@ -129,7 +129,7 @@ func (c *lonely) wantRefusal(command []string, why string) {
 
 // The 50 commits are only in a tail of the archive.
 func TestForcedFailoverReplaysTheArchive(t *testing.T) {
-	c := newLonely(t, clustertest.Options{})
+	c := newLonely(t, clustertest.Patient)
 	c.fence()
 	c.commit(50)
 	end := c.losePrimary()

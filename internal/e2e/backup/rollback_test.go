@@ -121,7 +121,7 @@ func (c fixture) wantBranch(orders string, flags ...string) {
 }
 
 func TestRollbackAndUndo(t *testing.T) {
-	c := newOrders(t, clustertest.Options{})
+	c := newOrders(t, clustertest.Patient)
 	c.fillOrders()
 	primary, standby := c.Primary(), c.Standbys()[0]
 	primary.Exec("postgres", "CREATE ROLE leaver", "CREATE ROLE locked LOGIN", "CREATE ROLE demoted IN ROLE pg_monitor", "CREATE UNLOGGED TABLE public.cache AS SELECT 1")
@@ -154,7 +154,7 @@ func TestRollbackAndUndo(t *testing.T) {
 	}
 	c.wantOrders(100)
 	c.wantText(standby.MustRun("status"), "the cluster was rolled back to", fmt.Sprint("--timeline ", done.GivenUp.Timeline))
-	if got := c.Primary().Exec("postgres", "SELECT current_setting('work_mem') || current_setting('random_page_cost')"); got != "7MB1.5" {
+	if got := primary.Exec("postgres", "SELECT current_setting('work_mem') || current_setting('random_page_cost')"); got != "7MB1.5" { // ALTER SYSTEM applies to one member
 		t.Errorf("the settings are %s", got)
 	}
 	c.wantBranch("10", fmt.Sprint("--timeline=", done.GivenUp.Timeline))

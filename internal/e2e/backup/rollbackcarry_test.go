@@ -30,7 +30,7 @@ func (c fixture) wantLogin(login, password, role string) {
 }
 
 func TestRollbackCarriesLoginsAndSequences(t *testing.T) {
-	c := newOrders(t, clustertest.Options{})
+	c := newOrders(t, clustertest.Patient)
 	c.fillOrders()
 	primary := c.Primary()
 	for _, role := range []string{"web", "leaver", "locked", "expired", "rotated"} {

@@ -20,7 +20,7 @@ import (
 
 // TestStatusAndMetrics repeats the steps that produced the released output.
 func TestStatusAndMetrics(t *testing.T) {
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=y", "c,zone=z"}})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a,zone=x", "b,zone=y", "c,zone=z"}, InitFlags: clustertest.Patient.InitFlags})
 	switchover(c, c.Standbys()[0])
 	primary, standby := c.Primary(), c.Standbys()[0]
 	primary.MustRun("pause")

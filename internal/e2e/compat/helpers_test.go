@@ -26,9 +26,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
 
-// patient keeps a busy machine from causing failovers.
-var patient = clustertest.Options{InitFlags: []string{"--profile", "patient"}}
-
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

@@ -232,7 +232,7 @@ func TestRecordMajorUpgrade(t *testing.T) {
 // One import is aborted, and a second one completes. A trigger keeps each state that they store.
 func TestRecordImport(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c, source := clustertest.Start(t, patient), startSource(t)
+	c, source := clustertest.Start(t, clustertest.Patient), startSource(t)
 	n := c.Primary()
 	n.MustRun("import", "start", source)
 	n.Exec("postgres", "CREATE TABLE public.states (id serial, document text)",

@@ -21,7 +21,7 @@ import (
 // In these tests a release begins an operation, and today's agents take over its files.
 
 func startReleased(t *testing.T, r released.Release) *clustertest.Cluster {
-	o := patient
+	o := clustertest.Patient
 	o.Binary = buildReleased(t, r)
 	return clustertest.Start(t, o)
 }

@@ -235,7 +235,7 @@ func TestSlowLogicalPeersKeepTheirConnections(t *testing.T) {
 
 func TestPatientProfileRidesOutPauses(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Patient)
 	load, primary := c.StartLoad(), c.Primary()
 	const streams = "SELECT string_agg(pid::text, ',' ORDER BY pid) FROM pg_stat_replication"
 	before := primary.Exec("postgres", streams)

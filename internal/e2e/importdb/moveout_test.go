@@ -14,7 +14,7 @@ import (
 // TestMoveOut follows "Move out with logical replication" in docs/reference/import-and-upgrade.md.
 func TestMoveOut(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Patient)
 	c.Primary().MustRun("config", "set", "wal_level=logical")
 	c.Primary().MustRun("restart", "--rolling")
 	old := c.Primary()

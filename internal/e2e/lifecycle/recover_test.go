@@ -48,7 +48,7 @@ func killAt(t *testing.T, c *clustertest.Cluster, n, lost *clustertest.Node, pat
 // interruptedRecovery lets the majority go on after a recovery was killed.
 // Only two voters run meanwhile, so a stall of either would interrupt a command under the default timeouts.
 func interruptedRecovery(t *testing.T, pattern string) {
-	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Patient)
 	survivor, lost := loseMajority(c)
 	killAt(t, c, survivor, lost[0], pattern)
 	for _, n := range lost {
@@ -97,7 +97,7 @@ func TestInterruptedRecoveryCanBeRepeated(t *testing.T) {
 // The survivor leads Raft, and logs an election that cannot commit while the command surveys the members.
 func TestRecoveryDuringTheSurvivorsElection(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{InitFlags: []string{"--profile", "patient"}})
+	c := clustertest.Start(t, clustertest.Patient)
 	insert(c)
 	switchOver := func() {
 		c.Primary().MustRun("switchover", c.Standbys()[0].Name)
@@ -126,7 +126,7 @@ func TestRecoveryDuringTheSurvivorsElection(t *testing.T) {
 
 func TestNoRecoveryBesideALivePrimary(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, clustertest.Options{})
+	c := clustertest.Start(t, clustertest.Patient)
 	primary, standbys := c.Primary(), c.Standbys()
 	survivor, other := standbys[0], standbys[1]
 	primary.MustRun("pause")

@@ -14,7 +14,7 @@ import (
 // Postgres reports such a commit as a success, with a warning that most drivers hide.
 func TestCancelledCommitIsNoSuccess(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p, primary := c.StartProxy(c.IssueProxy("web"), "--pool"), c.Primary()
 	mustQuery(t, mustConnect(t, p.Listen, ""), "CREATE TABLE t (id int)")
 	const insert = "INSERT INTO t VALUES (1)"

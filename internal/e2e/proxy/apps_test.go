@@ -40,7 +40,7 @@ var applications = []application{{
 // requests from both through a switchover. Their eight threads share two server connections.
 func TestApplications(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2")
 	c.Primary().Exec("app", "ALTER ROLE app CREATEDB", "ALTER DATABASE app SET timezone = 'Asia/Tokyo'", "CREATE SCHEMA store AUTHORIZATION app")
 	var finish []func()

@@ -200,7 +200,7 @@ func testBeginUnderCancels(t *testing.T, pooled, direct string) {
 // TestPooledBeginOutlastsThePrimary changes the primary between a BEGIN and the first statement.
 func TestPooledBeginOutlastsThePrimary(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	conn := mustConnect(t, c.StartProxy(c.IssueProxy("web"), "--pool").Listen, "")
 	mustQuery(t, conn, "CREATE TABLE written (n int); SET work_mem = '7MB'")
 	for _, change := range []func(){

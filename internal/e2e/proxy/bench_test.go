@@ -112,7 +112,7 @@ func BenchmarkIdleConnections(b *testing.B) {
 // HOLDFAST_OTHER_BIN adds the pooled port of another holdfast. The rounds alternate, and the figures
 // are medians. Run it with -benchtime 1x.
 func BenchmarkPool(b *testing.B) {
-	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	file, direct := c.IssueProxy("web"), c.Address()
 	ports := map[string]string{"pgbouncer": startPgBouncer(b, c), "pooled": c.StartProxy(file, "--pool", "--pool-size", "20", "--direct-listen", direct).Listen}
 	if other := os.Getenv("HOLDFAST_OTHER_BIN"); other != "" {

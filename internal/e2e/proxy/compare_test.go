@@ -21,7 +21,7 @@ import (
 // TestPooledEqualsDirect adds switchovers, failovers and pg_hba.conf to TestProxy's short comparison.
 func TestPooledEqualsDirect(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	file := c.IssueProxy("web")
 	sharing, roomy := c.StartProxy(file, "--pool", "--pool-size", "2"), c.StartProxy(file, "--pool")
 	first := testenv.FirstSeed(t, 0)

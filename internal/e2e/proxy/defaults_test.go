@@ -14,7 +14,7 @@ import (
 // startPoolOfOne returns a pool in which each change of clients resets the only backend, and the direct address.
 func startPoolOfOne(t *testing.T) (c *clustertest.Cluster, pooled, direct string) {
 	testenv.SkipUnlessLong(t)
-	c = clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c = clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "1", "--hold-timeout", "8s")
 	return c, p.Listen, net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port))
 }

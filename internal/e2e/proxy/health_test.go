@@ -26,7 +26,7 @@ func awaitProblem(c *clustertest.Cluster, p *clustertest.Proxy, want string) {
 // TestFailingClientsAreNotGreen: the client, /health and the status all get the reason.
 func TestFailingClientsAreNotGreen(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	n := c.Nodes[0]
 	n.Exec("postgres", "CREATE ROLE boss SUPERUSER LOGIN"+password, "CREATE ROLE limited CONNECTION LIMIT 1 LOGIN"+password)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2", "--hold-timeout", "4s")
@@ -116,7 +116,7 @@ func TestFailingClientsAreNotGreen(t *testing.T) {
 // TestReadPortAvoidsAFullStandby uses up one standby's connections, and pauses the other's replay.
 func TestReadPortAvoidsAFullStandby(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	read := c.Address()
 	c.StartProxy(c.IssueProxy("web"), "--read-listen", read)
 	awaitValue(c, read, "", "SELECT pg_is_in_recovery()", "t")
@@ -145,7 +145,7 @@ func TestReadPortAvoidsAFullStandby(t *testing.T) {
 // TestSharedSessions: the option skips the reset, but clients keep their own settings and statements.
 func TestSharedSessions(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2", "--pool-sessions", "shared")
 	testProtocol(t, p)
 	defer occupy(t, p.Listen)()

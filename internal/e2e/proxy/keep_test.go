@@ -194,7 +194,7 @@ func testNoTrace(t *testing.T, c *clustertest.Cluster, pooled string) {
 // TestDrainsKeepTheirPromise takes each kind of session through a refused switchover, and then through a real one.
 func TestDrainsKeepTheirPromise(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	listener, locker, tenant, fresh := mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, ""), mustConnect(t, p.Listen, "")
 	c.Primary().Exec("app", "CREATE TABLE t (); GRANT ALL ON t TO app", "CREATE FUNCTION take() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(1)'",

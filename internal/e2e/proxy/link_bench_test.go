@@ -26,7 +26,7 @@ const linkDelay = 420 * time.Microsecond
 // directly. pgbench and both poolers share a host that is 0.5 ms from the server. The rounds alternate,
 // and the figures are medians. Run it as root, with -benchtime 1x.
 func BenchmarkPoolTransactions(b *testing.B) {
-	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	file, server, dir := c.IssueProxy("web"), net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port)), b.TempDir()
 	c.Nodes[0].Exec("postgres", "ALTER ROLE app SET synchronous_commit = off")
 	if out, err := exec.Command(filepath.Join(c.BinDir, "pgbench"), "-i", "-q", appURL(server)).CombinedOutput(); err != nil {

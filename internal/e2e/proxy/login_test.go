@@ -22,7 +22,7 @@ import (
 // startOne returns a cluster of one member, and that member's own address.
 func startOne(t *testing.T) (c *clustertest.Cluster, direct string) {
 	testenv.SkipUnlessLong(t)
-	c = clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c = clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	return c, net.JoinHostPort(c.Nodes[0].Host, fmt.Sprint(c.Port))
 }
 

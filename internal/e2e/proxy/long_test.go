@@ -25,7 +25,7 @@ import (
 // transaction, through 20 switchovers, a rolling restart, a restart in place and a host shutdown.
 func TestPlannedChangesGiveNoError(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	mustQuery(t, mustConnect(t, p.Listen, ""), drivertest.CreateTable)
 	load := drivertest.Start(t, drivertest.Options{Clients: 8, Pause: 400 * time.Millisecond, Password: clustertest.AppPassword,
@@ -56,7 +56,7 @@ func TestPlannedChangesGiveNoError(t *testing.T) {
 
 func TestClusterStopDrains(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	c.Await("the proxy in the status", func(s api.Status) bool { return len(s.Proxies) == 1 })
 	open := mustConnect(t, p.Listen, "")
@@ -78,7 +78,7 @@ func TestClusterStopDrains(t *testing.T) {
 // TestDrainIsBounded: neither a long transaction nor a frozen proxy stops a switchover.
 func TestDrainIsBounded(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	p := c.StartProxy(c.IssueProxy("web"), "--pool")
 	long := mustConnect(t, p.Listen, "")
 	mustQuery(t, long, "BEGIN; CREATE TABLE never (id int)")
@@ -117,7 +117,7 @@ func TestDrainIsBounded(t *testing.T) {
 // TestSessionsOutliveTheAgents stops every agent while Postgres keeps running.
 func TestSessionsOutliveTheAgents(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.New(t, patient)
+	c := clustertest.New(t, clustertest.Patient)
 	for _, n := range c.Nodes {
 		n.Env = []string{node.UnguardedEnv + "=yes"}
 	}
@@ -144,7 +144,7 @@ func TestSessionsOutliveTheAgents(t *testing.T) {
 // TestReadPort: it leaves a lagging standby for the other, and both for the primary.
 func TestReadPort(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	read := c.Address()
 	c.StartProxy(c.IssueProxy("web"), "--read-listen", read, "--max-lag", "1MB")
 	const where = "SELECT host(inet_server_addr())"
@@ -194,7 +194,7 @@ func TestReadPort(t *testing.T) {
 // TestFollowsMembership replaces the only member that the proxy's file names.
 func TestFollowsMembership(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	file, first := c.IssueProxy("web"), c.Node("a")
 	text, _ := os.ReadFile(file)
 	for _, n := range c.Nodes[1:] {
@@ -230,7 +230,7 @@ func TestFollowsMembership(t *testing.T) {
 // before the roles are known is held, not told that its password is wrong.
 func TestRoleLimitAndEarlyClients(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	primary, file := c.Primary(), c.IssueProxy("web", "--role", "app")
 	primary.Exec("postgres", "CREATE ROLE other LOGIN PASSWORD '"+clustertest.AppPassword+"'")
 	primary.MustRun("fence", primary.Name, "--yes")
@@ -251,7 +251,7 @@ func TestRoleLimitAndEarlyClients(t *testing.T) {
 // TestPooledRefusals: garbage, idle, excess and unserved clients of the pooled port all get an end.
 func TestPooledRefusals(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--hold-timeout", "4s", "--max-connections", "3")
 	for _, text := range []string{"GET / HTTP/1.1\r\n\r\n", ""} {
 		conn, err := net.Dial("tcp", p.Listen)
@@ -284,7 +284,7 @@ func TestPooledRefusals(t *testing.T) {
 // TestFrameworks connects with the configuration that `holdfast dsn` prints.
 func TestFrameworks(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	c.StartProxy(c.IssueProxy("web"), "--pool", "--direct-listen", c.Address())
 	const recovering = "SELECT pg_is_in_recovery()::text"
 	for form, program := range map[string][]string{

@@ -28,9 +28,6 @@ import (
 	"github.com/holdfast-db/holdfast/internal/testutil/clustertest"
 )
 
-// patient keeps a busy machine from causing failovers.
-var patient = clustertest.Options{InitFlags: []string{"--profile", "patient"}}
-
 func connect(ctx context.Context, address, options string) (*pgconn.PgConn, error) {
 	host, port, _ := net.SplitHostPort(address)
 	return pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%s user=app dbname=app password=%s sslmode=require %s", host, port, clustertest.AppPassword, options))
@@ -109,7 +106,7 @@ func switchover(c *clustertest.Cluster) (warnings string) {
 
 // TestProxy shares one cluster between its steps, to keep the default suite short.
 func TestProxy(t *testing.T) {
-	c := clustertest.Start(t, patient)
+	c := clustertest.Start(t, clustertest.Patient)
 	direct, read := c.Address(), c.Address()
 	file := c.IssueProxy("web")
 	p := c.StartProxy(file, "--pool", "--direct-listen", direct, "--read-listen", read)

@@ -27,7 +27,7 @@ type scaleBench struct {
 }
 
 func newScaleBench(b *testing.B) scaleBench {
-	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(b, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	c.Nodes[0].MustRun("config", "set", "autovacuum=off") // it would count as the job's CPU time
 	return scaleBench{c, c.Nodes[0], c.IssueProxy("web")}
 }

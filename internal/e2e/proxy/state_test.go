@@ -18,7 +18,7 @@ import (
 // TestPoolKeepsSessionsApart has the state that the seeded comparison does not draw.
 func TestPoolKeepsSessionsApart(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	n := c.Nodes[0]
 	direct := net.JoinHostPort(n.Host, fmt.Sprint(c.Port))
 	n.Exec("app", "CREATE EXTENSION dblink", "CREATE EXTENSION isn",

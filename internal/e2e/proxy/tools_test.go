@@ -13,7 +13,7 @@ import (
 // TestToolsThroughThePool runs libpq's programs on the pooled port, beside a client that they must not disturb.
 func TestToolsThroughThePool(t *testing.T) {
 	testenv.SkipUnlessLong(t)
-	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: patient.InitFlags})
+	c := clustertest.Start(t, clustertest.Options{Nodes: []string{"a"}, InitFlags: clustertest.Patient.InitFlags})
 	p := c.StartProxy(c.IssueProxy("web"), "--pool", "--pool-size", "2")
 	c.Nodes[0].Exec("postgres", "ALTER ROLE app CREATEDB")
 	bystander := mustConnect(t, p.Listen, "")

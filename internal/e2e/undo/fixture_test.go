@@ -32,7 +32,7 @@ func start(t *testing.T, nodes []string, archiveLines ...string) *fixture {
 	if err := os.Setenv("AWS_EC2_METADATA_DISABLED", "true"); err != nil { // t.Setenv would rule out parallel tests
 		t.Fatal(err)
 	}
-	f := &fixture{Cluster: clustertest.New(t, clustertest.Options{Nodes: nodes}), T: t}
+	f := &fixture{Cluster: clustertest.New(t, clustertest.Options{Nodes: nodes, InitFlags: clustertest.Patient.InitFlags}), T: t}
 	f.scratch = filepath.Join(f.Dir, "scratch")
 	f.must(os.Mkdir(f.scratch, 0o755))
 	archiveLines = append(archiveLines, "url: file://"+filepath.Join(f.Dir, "archive"), "verify_dir: "+f.scratch)

@@ -50,6 +50,9 @@ type Options struct {
 	BinDir        string // the PostgreSQL programs; default: HOLDFAST_PG_BINDIR, or the newest installed
 }
 
+// Patient has timers that a busy machine does not trip. Use it unless the timers are the test's subject.
+var Patient = Options{InitFlags: []string{"--profile", "patient"}}
+
 // Cluster is a test cluster. It is stopped and removed when the test ends.
 type Cluster struct {
 	Nodes   []*Node
