@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/testutil/s3test"
 	"github.com/holdfast-db/holdfast/internal/testutil/testenv"
 )
@@ -220,6 +222,27 @@ func TestExclusiveLockingIsNamed(t *testing.T) {
 		a.stop()
 	}
 	a.once(2, "locking_mode=NORMAL", "--exec", fmt.Sprintf(`%s '%s' "PRAGMA locking_mode=EXCLUSIVE; INSERT INTO t (value) VALUES (1)"`, sqlite3, a.db))
+}
+
+// A process that stands still while it connects has the same locks as one in exclusive mode.
+func TestStoppedProcessIsNotCalledExclusive(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	a := onDirectory(t).host().insert("a").replicate().healthy()
+	script := `echo "PRAGMA locking_mode=EXCLUSIVE; SELECT count(*) FROM t;"; echo '.shell kill -STOP $PPID'; sleep 100`
+	shell := exec.CommandContext(t.Context(), "bash", "-c", `exec "$0" "$1" < <(`+script+`)`, testenv.Program(t, "sqlite3"), a.db)
+	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	a.check(shell.Start())
+	t.Cleanup(func() {
+		_ = syscall.Kill(-shell.Process.Pid, syscall.SIGKILL)
+		_ = shell.Wait()
+	})
+	a.await("the shell to stop", func() bool { return child.HasThreadIn(shell.Process.Pid, child.Stopped) })
+	time.Sleep(7 * time.Second) // three reads of the lock table
+	if strings.Contains(a.output(), "exclusive_locking") {
+		t.Fatal("a stopped process was accused")
+	}
+	a.check(shell.Process.Signal(syscall.SIGCONT))
+	a.announces("exclusive_locking", fmt.Sprint("process ", shell.Process.Pid))
 }
 
 // outage cuts every host off from the bucket, and returns the longest time without a commit.

@@ -11,6 +11,7 @@ import (
 const (
 	WaitsForHost = "D" // for the disk or for memory
 	Running      = "R" // or waiting for a CPU
+	Stopped      = "T" // by a signal
 )
 
 // HasThreadIn reports whether a thread of the process is in one of the states.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/alarm"
+	"github.com/holdfast-db/holdfast/internal/sqlite/child"
 	"github.com/holdfast-db/holdfast/internal/sqlite/dbfile"
 	"github.com/holdfast-db/holdfast/internal/sqlite/failover"
 	"github.com/holdfast-db/holdfast/internal/sqlite/health"
@@ -124,6 +125,9 @@ func (s *Set) checkLocks() {
 	table := dbfile.ReadLockTable()
 	for _, r := range all {
 		pid, each := r.db.ExclusiveLocker(table), r.stream.Load()
+		if pid != 0 && child.HasThreadIn(pid, child.WaitsForHost, child.Stopped) {
+			pid = 0 // any connection has those locks for an instant, which a frozen disk or a pause prolongs
+		}
 		each.update(func() { each.local.usage.observeLocker(pid, now) })
 	}
 }
