@@ -27,7 +27,7 @@ require (
 	github.com/klauspost/compress v1.21.1
 	github.com/klauspost/pgzip v1.3.1
 	github.com/mattn/go-isatty v0.0.24
-	github.com/moby/sys/mountinfo v0.8.0
+	github.com/moby/sys/mountinfo v0.8.1
 	github.com/pierrec/lz4/v4 v4.2.1
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/procfs v0.23.0
