@@ -48,7 +48,12 @@ func TestProxyService(t *testing.T) {
 		node := r.nodeOf(r.healthy(3))
 		l.awaitWrites()
 		r.PowerOff(node)
-		t.Log("no writes for", l.awaitWrites())
+		gap := l.awaitWrites()
+		t.Log("no writes for", gap)
+		if gap > 5*time.Second { // a test that passes keeps no logs
+			logs, _ := r.try("logs", "-l", "app.kubernetes.io/name", "--tail=-1", "--since="+(gap+20*time.Second).String(), "--prefix", "--ignore-errors")
+			t.Log(logs)
+		}
 		r.PowerOn(node)
 	}
 	r.healthy(3)
