@@ -107,6 +107,8 @@ func (r *rig) check(err error) {
 }
 
 func (r *rig) beginSession() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.standby, r.givenUp, r.unread = &modelStandby{states: []pages{maps.Clone(r.contents)}}, nil, false
 	r.possible = []pages{r.contents}
 	r.check(r.tail.Skip(r.standby))
