@@ -117,7 +117,7 @@ func (b *boot) afterStep(step plan.Step) {
 
 // writeOutside commits as a program outside the application, unless SQLite would refuse or make it wait.
 func (b *boot) writeOutside() {
-	if b.root != "" {
+	if b.scratch != "" {
 		b.writeRowOutside()
 		return
 	}
