@@ -42,7 +42,7 @@ func TestProxyService(t *testing.T) {
 
 	rounds := 1
 	if testenv.Bench() {
-		rounds = 5
+		rounds = 10
 	}
 	for range rounds {
 		node := r.nodeOf(r.healthy(3))
