@@ -3,6 +3,7 @@ package sqlite
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -258,6 +259,34 @@ func TestEmptyHostReplacesALoneOne(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		h.requireLone(t, false)
 		replacement.requireLone(t, false)
+	})
+}
+
+// A host that has no role yet reports no epoch, as after a crash loop of its application.
+func TestEmptyHostDoesNotReplaceAPrimaryWhoseStandbysAreBetweenRoles(t *testing.T) {
+	each(t, seeds(2, 40), func(t *testing.T, seed uint64, w *world, primary *simHost) {
+		for _, other := range w.others(primary) {
+			report := other.current().host.Identity()
+			report.Role = []string{replica.RoleStarting, replica.RoleStopped}[seed%2]
+			other.powerOff()
+			time.Sleep(5 * time.Second)
+			if err := primary.current().host.Replica.WriteReport(t.Context(), report); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		primary.powerOff()
+		empty := w.addHost()
+		time.Sleep(3 * time.Minute)
+		w.requireStarts(t, seed, 1)
+		if reason := empty.current().host.CurrentHealth().FailoverReason; !strings.Contains(reason, "may lose the commits of "+primary.name) {
+			t.Errorf("seed %d: the empty host says %q", seed, reason)
+		}
+		primary.powerOn()
+		time.Sleep(20 * time.Second)
+		if w.only(t, seed) != primary {
+			t.Errorf("seed %d: the old primary does not lead", seed)
+		}
 	})
 }
 

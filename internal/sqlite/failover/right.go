@@ -27,7 +27,7 @@ type Succession struct {
 	Beat       replica.Heartbeat
 	Standby    replica.Standby
 	LogStored  bool // that of Standby
-	OtherHosts bool // besides the writer and this one, a host has a copy of the database
+	OtherHosts bool // besides the writer and this one, a host has run beside a primary, or as one
 }
 
 // Candidate is a host that wants to lead.

@@ -235,14 +235,15 @@ func (h Heartbeat) named() Standby {
 	return h.Link.Standby
 }
 
-// HasOtherHosts reports whether a host besides the given nodes has had a copy of the database beside a running primary.
+// HasOtherHosts reports whether a host besides the given nodes has run beside a primary, or as one.
+// Its position says nothing about that, because a host between two roles reports none.
 func (r *Replica) HasOtherHosts(ctx context.Context, besides ...string) (bool, error) {
 	nodes, err := r.Nodes(ctx)
 	if err != nil {
 		return false, err
 	}
 	reports, err := r.Reports(ctx, slices.DeleteFunc(nodes, func(node string) bool { return slices.Contains(besides, node) }))
-	return slices.ContainsFunc(reports, func(r Report) bool { return r.Epoch > 0 && !r.Newcomer }), err
+	return slices.ContainsFunc(reports, func(r Report) bool { return !r.Newcomer }), err
 }
 
 // sightHosts reads the reports of all hosts but the primary. An old report says
