@@ -62,6 +62,37 @@ func TestCheckerVerifiesEachCommit(t *testing.T) {
 	}
 }
 
+// A primary that stops commits once more, where a failed commit would have ended, and sends that to no standby.
+func TestCheckerTellsAFailedCommitFromTheNextOne(t *testing.T) {
+	for name, c := range map[string]struct {
+		contents []byte // of each page
+		quiet    int
+		want     string
+	}{
+		"the failed commit":              {[]byte{0, 1, 2, 3}, 0, "after a commit that has failed"},
+		"another commit":                 {[]byte{0, 9, 2, 0}, quietPings, ""},
+		"another commit that is overdue": {[]byte{0, 9, 2, 0}, quietPings + 1, "the commit log lacks"},
+		"a smaller database":             {[]byte{0, 9}, 0, ""},
+	} {
+		var checker Checker
+		first := replica.Position{Epoch: 1, TXID: 1}
+		for _, r := range append(soundRecords(), Record{Header: Header{Sequence: 5, Kind: Undo}}, Record{Header: Header{Sequence: 6, Kind: Mark, Covered: 1, Uploaded: first}}) {
+			check(t, checker.Add(&r))
+		}
+		check(t, checker.Compare(first, map[string]Upload{"": {At: at(1), Pages: testPages}}))
+		sum := func(number uint32) (uint32, error) { return dbfile.PageSum(number, pageOf(c.contents[number-1])), nil }
+		uploads := map[string]Upload{"": {At: at(4), Pages: uint32(len(c.contents)), Sum: sum}}
+		err := checker.Compare(replica.Position{Epoch: 1, TXID: 2}, uploads)
+		for range c.quiet {
+			checker.Ping()
+		}
+		if err == nil {
+			err = checker.Compare(replica.Position{Epoch: 1, TXID: 2}, uploads)
+		}
+		requireDisagreement(t, name, err, c.want)
+	}
+}
+
 func TestCheckerComparesEachUpload(t *testing.T) {
 	for name, c := range map[string]struct {
 		frames   uint64

@@ -78,6 +78,11 @@ func (c *Checker) Compare(at replica.Position, uploads map[string]Upload) error 
 type expectation struct {
 	changes, withdrawn []change
 	comparison
+
+	// failed is set instead of changes if the upload ends where only these withdrawn changes did. It may be one of them,
+	// or a commit that has taken their place. absence then says why the log should have such a commit, or is nil.
+	failed  []change
+	absence error
 }
 
 // expect takes the changes up to each upload out of the histories.
@@ -99,8 +104,12 @@ func (c *Checker) expect(at replica.Position, uploads map[string]Upload) (map[st
 		last := slices.IndexFunc(h.changes, func(c change) bool { return c.To == u.At })
 		h.behind = last < 0 && u.At != h.start()
 		if h.behind {
-			if err := h.explainAbsence(c.quiet > quietPings && c.covered >= h.begun); err != nil {
-				return nil, c.disagreement(name, err)
+			absence := h.explainAbsence(c.quiet > quietPings && c.covered >= h.begun)
+			failed := slices.DeleteFunc(slices.Clone(h.withdrawn), func(w change) bool { return w.To != u.At })
+			if len(failed) > 0 {
+				all[name] = expectation{failed: failed, absence: absence}
+			} else if absence != nil {
+				return nil, c.disagreement(name, absence)
 			}
 			continue
 		}
@@ -111,7 +120,7 @@ func (c *Checker) expect(at replica.Position, uploads map[string]Upload) (map[st
 			continue
 		}
 		if last >= 0 {
-			all[name] = expectation{slices.Clone(h.changes[:last+1]), h.withdrawn, h.comparison}
+			all[name] = expectation{changes: slices.Clone(h.changes[:last+1]), withdrawn: h.withdrawn, comparison: h.comparison}
 			h.changes = h.changes[last+1:]
 			h.withdrawn = slices.DeleteFunc(slices.Clone(h.withdrawn), func(w change) bool { return w.last < all[name].changes[last].last })
 		}
@@ -147,10 +156,7 @@ func (h *history) explainAbsence(overdue bool) error {
 		began := c.From.Salt == at.Salt && c.From.Frames < at.Frames || c.From.Salt != at.Salt && c.To.Salt == at.Salt
 		return !c.Whole && began && (c.To.Salt != at.Salt || at.Frames < c.To.Frames)
 	}
-	switch {
-	case slices.ContainsFunc(h.withdrawn, func(c change) bool { return c.To == at }):
-		return fmt.Errorf("the bucket ends %w", errFailedCommit)
-	case overdue, slices.ContainsFunc(h.changes, passes):
+	if overdue || slices.ContainsFunc(h.changes, passes) {
 		return fmt.Errorf("the bucket has a commit at frame %d that the commit log lacks", at.Frames)
 	}
 	return nil
@@ -158,6 +164,9 @@ func (h *history) explainAbsence(overdue bool) error {
 
 // compare returns the first difference between the log and an upload.
 func (e expectation) compare(u Upload) (difference, err error) {
+	if len(e.failed) > 0 {
+		return e.compareFailed(u)
+	}
 	sums, size, kept := map[uint32]uint32{}, e.pages, e.pages // pages up to kept have existed all the time
 	for _, c := range e.changes {
 		for _, p := range c.pages {
@@ -189,6 +198,41 @@ func (e expectation) compare(u Upload) (difference, err error) {
 		}
 	}
 	return nil, nil
+}
+
+func (e expectation) compareFailed(u Upload) (difference, err error) {
+	for _, c := range e.failed {
+		isUploaded, err := c.isIn(u)
+		if err != nil {
+			return nil, err
+		}
+		if isUploaded {
+			return fmt.Errorf("the bucket ends %w", errFailedCommit), nil
+		}
+	}
+	if e.absence != nil {
+		return fmt.Errorf("%w, %w", e.absence, errFailedCommit), nil
+	}
+	return nil, nil
+}
+
+// isIn reports whether an upload has the size and the pages that the change has left.
+func (c change) isIn(u Upload) (bool, error) {
+	if u.Pages != c.Pages {
+		return false, nil
+	}
+	sums := map[uint32]uint32{}
+	for _, p := range c.pages {
+		if p.number <= c.Pages {
+			sums[p.number] = p.sum
+		}
+	}
+	for number, want := range sums {
+		if sum, err := u.Sum(number); err != nil || sum != want {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 func (e expectation) difference(format string, args ...any) error {
