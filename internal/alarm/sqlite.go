@@ -20,7 +20,7 @@ var SQLite Group
 var (
 	SQLiteApplication = defineSQLite(&SQLite, "application_failing", Critical, Definition{
 		Cause:   "The application has exited twice in a row, or does not answer `--health-url`.",
-		Meaning: "This loses no commits, but the application does not serve.",
+		Meaning: "This loses no commits, but the application does not serve while it fails. After a failover, it may have failed only on the old primary.",
 		Action:  "Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host.",
 		AtOnce:  true, Memory: flakyFor})
 	SQLiteBucket = defineSQLite(&SQLite, "bucket_unreachable", Critical, Definition{
@@ -98,7 +98,7 @@ var (
 		Action:  "Run `holdfast sqlite status --verify` to see what can be restored. Find out what deleted or changed the files, such as a lifecycle rule or a cleanup job.",
 		AtOnce:  true})
 	SQLiteInterrupted = defineSQLite(&SQLiteDerived, "application_interrupted", Critical, Definition{
-		Cause:   "The application was [paused or stopped](sqlite-failover.md#ride-out-a-bucket-outage), because neither a standby nor the bucket renewed its lease. It is left out for a pause of under 2 s, and if a message about `bucket_unreachable` has named that pause. Of brief pauses, one is reported in 10 minutes.",
+		Cause:   "The application was [paused or stopped](sqlite-failover.md#ride-out-a-bucket-outage), because neither a standby nor the bucket renewed its lease. It is left out for a pause of under 2 s, for one that ends in another host's takeover, and if a message about `bucket_unreachable` has named that pause. Of brief pauses, one is reported in 10 minutes.",
 		Meaning: "This loses no commits by itself, but the application does not serve.",
 		Action:  "Check the network, the credentials and the store's status page. `holdfast sqlite status` shows where the application runs once the bucket is back.",
 		AtOnce:  true})

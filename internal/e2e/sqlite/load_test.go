@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
 	"time"
@@ -36,7 +37,14 @@ func runLoad(synchronous string, paths []string) error {
 		db, _ := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_pragma=synchronous("+synchronous+")")
 		connections = append(connections, db)
 	}
+	stop := make(chan os.Signal, 1)
+	if os.Getenv("GRACEFUL") != "" { // it finishes its commit, as a web server finishes its requests
+		signal.Notify(stop, unix.SIGTERM)
+	}
 	for i := range 100000 {
+		if len(stop) > 0 {
+			return errors.New("stopped")
+		}
 		value := fmt.Sprintf("%d/%d", os.Getpid(), i)
 		var failures error
 		for _, db := range connections {

@@ -232,6 +232,24 @@ func TestNotifyOfABucketOutageOnce(t *testing.T) {
 	}
 }
 
+// The old primary's application was paused and then stopped, but the new one's serves.
+func TestReplacedPrimaryTellsOfNoInterruption(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onS3(t, s3test.Start).fleet("app.db")
+	r := f.notifying("")
+	a := f.start(2)[0]
+	f.check(a.cmd.Process.Signal(syscall.SIGSTOP))
+	f.primary(a)
+	f.check(a.cmd.Process.Signal(syscall.SIGCONT))
+	a.logged("paused the application")
+	f.ready()
+	r.hears("event primary_changed")
+	time.Sleep(5 * notify.Interval) // every host's turn
+	if events := r.received(); slices.Contains(events, "event application_interrupted") {
+		t.Errorf("got %q", events)
+	}
+}
+
 // Each outage pauses the application, but ends before it could be told.
 func TestFlakyBucketIsTold(t *testing.T) {
 	testenv.SkipUnlessLong(t)

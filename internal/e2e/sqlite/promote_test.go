@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -236,6 +238,35 @@ func TestFailedPlannedHandoverLosesNothing(t *testing.T) {
 	b.healthy()
 	b.promote("--planned")
 	b.hasAllOf(a)
+}
+
+// The primary begins to give the standby up, and finds its claim. Nothing can release the commit that waits meanwhile.
+func TestPlannedHandoverToAStandbyThatStalls(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	for name, files := range layouts {
+		t.Run(name, func(t *testing.T) {
+			f := onS3(t, s3test.Start).fleet(files...).loaded("FULL")
+			f.env = append(f.env, "GRACEFUL=1")
+			f.flags = []string{"--stop-timeout", "10m", "--fence-after", "20s"}
+			hosts := f.start(2)
+			a, b := hosts[0], hosts[1]
+			f.commitsMore(20)
+
+			promote := b.command(t.Context(), "promote", f.path(b), "--planned")
+			var said bytes.Buffer
+			promote.Stdout, promote.Stderr = &said, &said
+			f.check(promote.Start())
+			b.logged("claimed epoch")
+			f.check(b.cmd.Process.Signal(syscall.SIGSTOP))
+			a.logged("newer epoch claimed")
+			f.check(b.cmd.Process.Signal(syscall.SIGCONT))
+			a.logged("msg=stopped")
+			if err := promote.Wait(); err != nil {
+				t.Fatalf("promote: %v: %s", err, &said)
+			}
+			f.losesNothing(a)
+		})
+	}
 }
 
 func TestHandoverWithAConnectionOutsideExec(t *testing.T) {

@@ -162,6 +162,9 @@ func (q *Quorum) Released(log string, sequence uint64) bool {
 	return log != q.standby.Log || sequence <= q.flushed && !q.withdrawn || q.unprotected && !q.possible.current
 }
 
+// AwaitsRecord reports whether a commit that waits now needs a new record, which a claim keeps from being confirmed.
+func (q *Quorum) AwaitsRecord() bool { return q.withdrawn || q.GivingUp() }
+
 // NeedsProbe reports whether the bucket must answer a write before Next goes on. A record that gives the standby up
 // and gets no answer would hold every commit, and keep that standby from taking over.
 func (q *Quorum) NeedsProbe() bool {

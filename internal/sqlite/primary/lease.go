@@ -82,7 +82,9 @@ func (p *Primary) followPause(ctx context.Context, pause child.Pause) {
 		p.monitor.Load().beatNow.Send()
 	}
 	toldOtherwise := !alarmTold && p.host.Notices.HasTold(alarm.SQLiteBucket) // by that alarm's message
-	if brief := i.Resumed && i.Length < briefPause; !told && !toldOtherwise && !brief {
+	isBrief := i.Resumed && i.Length < briefPause
+	hasMoved := i.Killed && p.claimed.Load() // primary_changed tells that, or else no_primary
+	if !told && !toldOtherwise && !isBrief && !hasMoved {
 		p.host.Notices.Interrupted(i)
 	}
 }

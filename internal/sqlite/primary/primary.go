@@ -44,6 +44,7 @@ type Primary struct {
 	monitor  atomic.Pointer[monitor] // of the current epoch; only the main loop replaces it
 	hosts    hostWatch
 	solitude solitude
+	claimed  atomic.Bool // it is stopping for another host's claim
 
 	writer   Writer                        // nil until the files are open
 	local    *localWriter                  // the same, unless the simulator has replaced it

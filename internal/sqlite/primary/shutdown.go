@@ -39,19 +39,33 @@ func (p *Primary) fence(next *replica.Epoch) role.Outcome {
 		p.giveWay(next)
 		return p.fencedBy(next)
 	}
-	p.logClaim(next)
+	p.noteClaim(next)
 	p.host.ForgetSolitude()
+	defer routine.Background(p.Lease, p.killIfHeld)()
 	if err := p.shutDown(ending{fenced: true}); err != nil {
 		p.host.Log.Error("handover incomplete", "error", err)
 	}
 	return p.fencedBy(next)
 }
 
+// killIfHeld cuts the stop for a claim short if the standby has stalled. That can no longer be given up,
+// so the application would wait for its commit until the stop's timeout.
+func (p *Primary) killIfHeld(ctx context.Context) {
+	for wait.Until(ctx, poll, p.sender.HasCommitAwaitingRecord) == nil && wait.Sleep(ctx, fenceGrace) {
+		if p.sender.HasCommitAwaitingRecord() {
+			p.host.Log.Warn("killing the application, because its commit cannot be confirmed")
+			p.Lease.End()
+			return
+		}
+	}
+}
+
 func (p *Primary) fencedBy(next *replica.Epoch) role.Outcome {
 	return role.Outcome{Event: role.Fenced, Err: p.host.SupersededBy(next)}
 }
 
-func (p *Primary) logClaim(next *replica.Epoch) {
+func (p *Primary) noteClaim(next *replica.Epoch) {
+	p.claimed.Store(true)
 	p.host.Log.Warn("newer epoch claimed, stopping", "epoch", next.Number, "host", next.Host)
 	if p.host.Exec == "" {
 		p.host.Log.Error("stop the application: holdfast did not start it, and its writes are no longer replicated")
@@ -64,7 +78,7 @@ func (p *Primary) giveWay(current *replica.Epoch) {
 	p.Lease.ForbidPause()
 	p.sender.Stop()
 	if current != nil {
-		p.logClaim(current)
+		p.noteClaim(current)
 	}
 	p.stopApplications(fenceGrace)
 	if current != nil && p.host.IsLone() {

@@ -292,6 +292,12 @@ func (s *Sender) MayHaveCurrentStandby() (may bool) {
 	return may
 }
 
+// HasCommitAwaitingRecord reports whether a commit waits, and failover.Quorum.AwaitsRecord holds.
+func (s *Sender) HasCommitAwaitingRecord() (has bool) {
+	s.locked(func() { has = s.session != nil && s.session.waiting.Load() > 0 && s.quorum.AwaitsRecord() })
+	return has
+}
+
 // Stalled is failover.Quorum.Stalled.
 func (s *Sender) Stalled() (stalled bool) {
 	s.locked(func() { stalled = s.quorum.Stalled() })

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast-db/holdfast/internal/sqlite/commitlog"
@@ -37,6 +38,7 @@ type Session struct {
 	life    context.Context
 	end     func()
 	sendNow routine.Signal
+	waiting atomic.Int32 // commits in await
 
 	reading     context.Context // of the files; ends with the session or with Sender.Stop
 	startReader sync.Once
@@ -105,6 +107,8 @@ func (s *Session) Redeem(t Ticket) bool {
 // await returns true once the commit that ends with a record may return, and false if it never may.
 // A commit that the standby cannot get waits with failover.Uncovered.
 func (s *Session) await(sequence uint64) bool {
+	s.waiting.Add(1)
+	defer s.waiting.Add(-1)
 	released := s.awaitWithin(context.Background(), sequence)
 	s.sender.locked(func() {
 		if sequence <= s.dropped {

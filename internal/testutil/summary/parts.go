@@ -107,7 +107,7 @@ var parts = map[string]part{
 	"sqlite": {parallel: 2, perCPU: 2, guards: []guard{
 		{"histories", in("e2e/sqlite", "Histories/seed-1 HistoriesOfReplicateAndFollow/seed-1 ForeignWritersLoseCommitsWithoutTheSeal")},
 		{"failover", in("e2e/sqlite", `AutomaticFailover/power_cut EveryHostLosesPower PrimaryAndStandbyRideOutABucketOutage CaseLitestream224OldPrimaryReturns
-			SimultaneousPromotions EveryDescendantEnds`)},
+			SimultaneousPromotions PlannedHandoverToAStandbyThatStalls EveryDescendantEnds`)},
 		{"the commit gate", in("e2e/sqlite", `KilledPrimaryLosesNothing/FULL/directory KilledPrimaryLosesCommitsWithoutTheGate NewDatabaseSurvivesItsPrimary
 			UnprivilegedUserLosesNothing ExecRunsOnlyOnThePrimary`)},
 		{"the SQLite drivers that users bring", in("e2e/sqlite", "DriversLoseNoCommit")},
