@@ -95,5 +95,5 @@ func StandbySource(path string) (bucket.Options, error) {
 }
 
 func notStandby(path string) error {
-	return errkind.Refuse("%s is not a standby: `holdfast sqlite follow` creates one, and `holdfast sqlite replicate` starts a primary", cmp.Or(layout.RootOf(path), path))
+	return errkind.Refuse("%s is not a standby: start `holdfast sqlite run` or `follow` on it first, or `replicate` for a primary", cmp.Or(layout.RootOf(path), path))
 }
