@@ -188,7 +188,7 @@ func when(t time.Time) string { return t.UTC().Format("Jan\u00a02, 15:04:05\u00a
 
 // sentence leaves a text that begins with a member's name in lower case.
 func sentence(words string) string {
-	for _, word := range []string{"the ", "there ", "no ", "nothing ", "an ", "to ", "automatic ", "primary ", "commits ", "your ", "cannot ", "a standby "} {
+	for _, word := range []string{"the ", "there ", "no ", "nobody ", "nothing ", "an ", "to ", "automatic ", "primary ", "commits ", "your ", "cannot ", "a standby "} {
 		if strings.HasPrefix(words, word) {
 			words = strings.ToUpper(words[:1]) + words[1:]
 		}
