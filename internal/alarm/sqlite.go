@@ -20,7 +20,7 @@ var SQLite Group
 var (
 	SQLiteApplication = defineSQLite(&SQLite, "application_failing", Critical, Definition{
 		Cause:   "The application has exited twice in a row, or does not answer `--health-url`.",
-		Meaning: "This loses no commits, but the application does not serve while it fails. After a failover, it may have failed only on the old primary.",
+		Meaning: "This loses no commits, but the application does not serve while it fails.",
 		Action:  "Read the application's log. After a deploy, go back to the last version. A failover helps only if the cause is on one host.",
 		AtOnce:  true, Memory: flakyFor})
 	SQLiteBucket = defineSQLite(&SQLite, "bucket_unreachable", Critical, Definition{
@@ -40,10 +40,9 @@ var (
 		Action:  "Keep the database files, and run `holdfast sqlite status --verify`. A running primary replaces damaged files in the bucket by itself.",
 		More:    "If the database is corrupt, [roll it back](#roll-the-database-back)."})
 	SQLiteNoPrimary = defineSQLite(&SQLite, "no_primary", Critical, Definition{
-		Cause:    "The primary has stopped, or has been silent for 6 s. `status` also shows it until the application first answers `--health-url`.",
-		Meaning:  "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
-		Action:   "Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`.",
-		CausedBy: []Kind{"application_failing"}})
+		Cause:   "The primary has stopped, or has been silent for 6 s. `status` also shows it until the application first answers `--health-url`.",
+		Meaning: "The application is down, or its commits are not replicated. The bucket has everything up to the last upload.",
+		Action:  "Start the primary's host, or see in `holdfast sqlite status` why no standby takes over. A standby of `follow` needs `holdfast sqlite promote`."})
 	SQLiteNoRole = defineSQLite(&SQLite, "no_role", Critical, Definition{
 		Cause:   "A host cannot become a primary or a standby yet.",
 		Meaning: "This host neither runs the application nor could take over. If no host reaches the bucket, the application is down on all of them. If this one was the primary, its file may have commits that the bucket lacks.",

@@ -26,6 +26,23 @@ func (f *fleet) restartFor(limit time.Duration, done func() bool) {
 	}
 }
 
+func TestPrimaryThatDiesAfterACrashLoopIsTold(t *testing.T) {
+	testenv.SkipUnlessLong(t)
+	f := onDirectory(t).fleet("app.db")
+	r := f.notifying("")
+	hosts := f.start(2)
+	a, b := hosts[0], hosts[1]
+	a.killApplication()
+	a.killApplication()
+	r.hears("firing application_failing")
+	b.stop()
+	a.logged(givesUpLog)
+	a.kill()
+	f.launch(b)
+	r.hears("firing no_primary")
+	f.host().run(3, "the primary is down", "status", f.url)
+}
+
 func TestCrashLoopIsToldOnce(t *testing.T) {
 	testenv.SkipUnlessLong(t)
 	for name, c := range map[string]struct{ hosts, seconds int }{"one host": {1, 12}, "three hosts": {3, 12}, "at once": {1, 0}} {

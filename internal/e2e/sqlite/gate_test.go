@@ -441,7 +441,7 @@ func TestApplicationThatKeepsFailingMoves(t *testing.T) {
 	f.check(os.WriteFile(a.beside("../bad").db, nil, 0o600))
 	a.killApplication()
 	a.exits(2, "exit status 7")
-	f.losesNothing(a)
+	f.losesNothing(a).logged("has not exited since it was moved")
 }
 
 func TestFrozenPrimaryGetsTimeAndLosesNothing(t *testing.T) {

@@ -200,7 +200,7 @@ func (s situation) undelivered() (all []notify.Fault) {
 func (s situation) silent() (sources []string) {
 	h := &s.health
 	blind := s.cutOff() || !h.Ready
-	if blind {
+	if blind || h.Has(alarm.SQLiteApplication) && h.Has(alarm.SQLiteNoPrimary) { // faults leaves that one out
 		sources = append(sources, byBucket)
 	}
 	if blind || h.Has(alarm.SQLiteNoPrimary) || s.inRole < roleGrace {

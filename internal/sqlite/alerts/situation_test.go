@@ -61,6 +61,15 @@ func TestPrimaryThatDiesInABucketOutageIsTold(t *testing.T) {
 	}
 }
 
+func TestCrashLoopDoesNotEndNoPrimary(t *testing.T) {
+	s := settled(replica.RoleStandby)
+	raised(alarm.SQLiteApplication)(&s)
+	raised(alarm.SQLiteNoPrimary)(&s)
+	if all := s.faults(); len(all) != 1 || all[0].Kind != alarm.SQLiteApplication || !slices.Contains(s.silent(), byBucket) {
+		t.Errorf("it tells %+v, and cannot ask %q", all, s.silent())
+	}
+}
+
 func TestPingNeedsProof(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*situation)

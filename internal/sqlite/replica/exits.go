@@ -20,6 +20,8 @@ type Exits struct {
 	Count int     `json:"count"`       // in a row
 	Error string  `json:"error"`       // of the last one, such as "exit status 1"
 	Run   float64 `json:"run_seconds"` // from the start to the last one
+	// Host is the former primary on which the last one was. It is empty until another host has taken over.
+	Host string `json:"host,omitempty"`
 }
 
 // After returns what still counts once the application has run for that long.
@@ -46,7 +48,11 @@ func (x Exits) Alarms() []Alarm {
 	if !x.Looping() {
 		return nil
 	}
-	return []Alarm{{alarm.SQLiteApplication, fmt.Sprintf("the application has exited %d times in a row, last after %.0f s with %s: read its log", x.Count, x.Run, x.Error)}}
+	message := fmt.Sprintf("the application has exited %d times in a row, last after %.0f s with %s: read its log", x.Count, x.Run, x.Error)
+	if x.Host != "" {
+		message += " on " + x.Host + ". It has not exited since it was moved from there"
+	}
+	return []Alarm{{alarm.SQLiteApplication, message}}
 }
 
 // LoopReason says why no failover is ready during a crash loop.

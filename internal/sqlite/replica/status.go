@@ -246,7 +246,7 @@ func (s *Status) addHosts(e *Epoch, beat Heartbeat, alive bool, others []Sightin
 	if r.Ready && !s.Restorable { // a promotion may still work, but nothing proves it
 		r.Ready, r.Reason = false, "the replica cannot be restored"
 	}
-	if beat.Exits.Looping() {
+	if beat.Exits.Looping() && primary.Role != roleUnknown {
 		r.Ready, r.Reason = false, LoopReason
 	}
 	s.Hosts, s.FailoverReady, s.FailoverReason = append([]Host{primary}, r.Hosts...), r.Ready, r.Reason
@@ -341,6 +341,7 @@ func PrimaryAlarms(e *Epoch, beat Heartbeat) []Alarm {
 		if beat.Alone() {
 			message += fmt.Sprintf(". It was the only host, so an empty one replaces it after %s without a heartbeat", beat.Lease())
 		}
+		return []Alarm{{alarm.SQLiteNoPrimary, message}} // a crash loop explains a stop, but no silence
 	}
 	return append(beat.Exits.Alarms(), Alarm{alarm.SQLiteNoPrimary, message})
 }

@@ -101,8 +101,12 @@ func (s *Standby) TakeOver(ctx context.Context, e *replica.Epoch, result failove
 	}
 	s.copy.Close()
 	s.vetBases(ctx, bases, result.Last)
+	exits := result.Last.Exits
+	if exits.Looping() {
+		exits.Host = cmp.Or(exits.Host, result.OldHost)
+	}
 	var once sync.Once
-	return primary.Tenure{Epoch: e, Bases: bases, Exits: result.Last.Exits, Probation: result.Probation, Ready: func(silence error) {
+	return primary.Tenure{Epoch: e, Bases: bases, Exits: exits, Probation: result.Probation, Ready: func(silence error) {
 		once.Do(func() {
 			if silence != nil {
 				result.Silence = silence.Error()
