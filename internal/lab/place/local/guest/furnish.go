@@ -121,6 +121,9 @@ func DiskMounts(table io.Reader) ([]string, error) {
 	var points []string
 	mounts, err := mountinfo.GetMountsFromReader(table, mountinfo.FSTypeFilter(FSType))
 	for _, m := range slices.Backward(mounts) {
+		if m.Mountpoint == "" {
+			return nil, fmt.Errorf("mount %d has no mount point", m.ID)
+		}
 		points = append(points, m.Mountpoint)
 	}
 	return points, err

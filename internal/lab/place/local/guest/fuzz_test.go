@@ -13,6 +13,7 @@ import (
 
 func FuzzDiskMounts(f *testing.F) {
 	f.Add("36 35 0:50 / /run/holdfast/labs/1/a\\040b rw - " + FSType + " holdfast rw\n1 2 0:3 / / rw - ext4 /dev/x rw\n")
+	f.Add("1 2 0:3 /  /a rw - " + FSType + " holdfast rw")
 	f.Add("- " + FSType + " \n1 2 3 4 5 - " + FSType + " ")
 	f.Fuzz(func(t *testing.T, table string) {
 		points, err := DiskMounts(strings.NewReader(table))
