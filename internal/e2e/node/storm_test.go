@@ -130,6 +130,7 @@ func TestFirewallInAStorm(t *testing.T) {
 	for name, ports := range map[string][]string{"postgres": {toPostgres}, "both": {toPostgres, toAgent}} {
 		t.Run(name, func(t *testing.T) {
 			s := newStorm(t, true)
+			s.raiseMaxConnections()
 			d := &drill{trio: s.trio, w: s.write(), primary: s.primary, standby: s.targets[0], other: s.targets[1]}
 			s.targets = s.targets[:1]
 			s.busyQueries(85)
